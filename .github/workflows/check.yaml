@@ -16,29 +16,13 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           check-latest: true
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
       - uses: mamba-org/setup-micromamba@v2
       - run: sudo --preserve-env "PATH=$PATH" make check
-  # "make check" uses the Go of go.mod. Users run what the Makefile's TOOLCHAIN has compiled.
-  toolchain:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 40
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          fetch-depth: 0 # The tests build the released commits.
-          persist-credentials: false
-      - uses: actions/setup-go@v6
-        with:
-          go-version: "1.26"
-          check-latest: true
-          cache: false # It holds what the other Go has compiled.
-      - run: |
-          GOTOOLCHAIN=$(make toolchain)
-          export GOTOOLCHAIN
-          go version
-          make test-short
   vulncheck:
     runs-on: ubuntu-24.04
     timeout-minutes: 20
@@ -48,6 +32,6 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           check-latest: true
       - run: make vulncheck

@@ -68,7 +68,7 @@ var kinds = []kind{
 		`"templating"`, `"template"`, "pebbledash_reign_is_sequencer", "pebbledash_reign_sequencer", "grpc_code!=", "grpc_codes!=", "$__rate_interval", "$__rateinterval",
 		"sum by (resource)", "sum by (resources)", `job=\"$job\"`, `job=\"$jobs\"`, `"gridPos"`, `"gridPosition"`, "{{priority_level}}", "{{priority_levels}}", `"title": "Limiter"`, `"title": "Limits"`,
 	}},
-	{"Containerfile", checkContainerfile, []string{"FROM gcr", "FORM gcr", "golang:1.26", "golang:1.25", "--from=build /src", "--from=built /src", "USER 65532:65532", "USER 0:0", "debian12", "debian13", "ENTRYPOINT [", "ENTRYPOINTS [", "--data-dir=", "--datadir=", `CMD ["--`, `CMD ["--listen-client-urls=http://0.0.0.0:2379", "--`}},
+	{"Containerfile", checkContainerfile, []string{"FROM gcr", "FORM gcr", "golang:1.27", "golang:1.26", "--from=build /src", "--from=built /src", "USER 65532:65532", "USER 0:0", "debian12", "debian13", "ENTRYPOINT [", "ENTRYPOINTS [", "--data-dir=", "--datadir=", `CMD ["--`, `CMD ["--listen-client-urls=http://0.0.0.0:2379", "--`}},
 }
 
 // uncheckedExtensions lists the file extensions that have no check here, with the reasons.

@@ -27,7 +27,7 @@ func TestPrivateBehaviour(t *testing.T) {
 	require.NoError(t, err)
 	toolchain := regexp.MustCompile(`TOOLCHAIN \?= go(\d+\.\d+)`).FindSubmatch(makefile)
 	require.NotNil(t, toolchain)
-	require.Contains(t, list, "Go "+string(toolchain[1]), "check each row with the toolchain of the packages")
+	require.Equal(t, versions[2], string(toolchain[1]), "check each row with the toolchain of the packages")
 	tests, _ := sources(t)
 	for _, name := range regexp.MustCompile("`([^`]+)`").FindAllStringSubmatch(list, -1) {
 		if _, err := os.Stat(filepath.Join(root, name[1])); err != nil && !strings.Contains(tests, "func "+name[1]+"(") {

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 #
 # install.sh installs the missing dependencies of the tests in this folder: Chromium, and axe-core,
-# which checks a page's accessibility. Chromium needs root on Debian or Ubuntu. axe-core needs npm.
+# which checks a page's accessibility. Chromium needs root on Debian or Ubuntu. axe-core needs Node.js 26.
 
 set -euo pipefail
 readonly axe=4.14.2
@@ -15,7 +15,6 @@ type chromium >/dev/null 2>&1 || install chromium
 
 cache=${PEBBLEDASH_CACHE:-$HOME/.cache/pebbledash}
 [[ -f $cache/axe-core-$axe.js ]] && exit
-type npm >/dev/null 2>&1 || install npm
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
 npm pack --silent --pack-destination "$dir" "axe-core@$axe" >/dev/null

@@ -48,8 +48,7 @@ func readManifest(t *testing.T) manifest {
 	t.Helper()
 	script, err := os.ReadFile("../../../../benchmarks/peers/build.sh")
 	require.NoError(t, err)
-	// Use the Kubernetes release that build.sh pins, because it is the newest that our Go toolchain can download.
-	version := regexp.MustCompile(`(?m)^readonly hollow_version=(\S+)$`).FindSubmatch(script)
+	version := regexp.MustCompile(`(?m)^readonly kube_version=(\S+)$`).FindSubmatch(script)
 	require.NotNil(t, version)
 	out, err := exec.CommandContext(t.Context(), "go", "mod", "download", "-json", "k8s.io/kubernetes@"+string(version[1])).Output()
 	require.NoError(t, err)

@@ -7,7 +7,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 
 # etcd 3.5.16 notes some changes of members only in its v2 store, which matters only to conversions.
-for version in v3.5.16 v3.5.36 v3.6.17; do
+for version in v3.5.16 v3.5.37 v3.6.18; do
 	dir=${PEBBLEDASH_CACHE:-$HOME/.cache/pebbledash}/etcd-$version
 	if [[ ! -x $dir/etcdutl ]]; then
 		mkdir -p "$dir"
