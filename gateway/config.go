@@ -121,10 +121,19 @@ type Config struct {
 
 	// DisableJSON turns off the JSON API below /v3/.
 	DisableJSON bool
-	// CORSOrigins lists the origins whose web pages may use the client ports. "*" or an empty list allows all.
+	// CORSOrigins lists the origins whose web pages may use the client ports. "*" allows all.
 	CORSOrigins []string
 	// HostWhitelist lists the host names that are accepted in plaintext HTTP requests. "*" or an empty list allows all.
 	HostWhitelist []string
+	// OwnHosts lists the member's own host names, by which a browser may call it without TLS.
+	OwnHosts []string
+	// SplitHTTP makes [Server.Serve] and [Server.ServeOptionalTLS] serve only gRPC. [Server.ServeHTTPOnly] serves the rest.
+	SplitHTTP bool
+	// JSONNeedsTLS refuses the JSON API on connections without TLS.
+	JSONNeedsTLS bool
+	// HasClientCA is set if TLS listeners ask for a certificate. The metrics listeners then show the state of the process
+	// only over TLS.
+	HasClientCA bool
 
 	// Profiling enables the pages below /debug/pprof/, which serve profiles of the process.
 	Profiling bool

@@ -4,7 +4,9 @@ import (
 	"crypto/x509"
 	"errors"
 	"math"
+	"net"
 	"net/http"
+	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
@@ -29,7 +31,7 @@ import (
 // initHTTP builds two HTTP servers: one for the client ports, and one for the metrics listeners.
 func (s *Server) initHTTP() {
 	cfg := &s.cfg
-	s.access = httpaccess.New(httpaccess.Config{Origins: cfg.CORSOrigins, Hosts: cfg.HostWhitelist, Logger: s.Log, Clock: s.Clock})
+	s.access = httpaccess.New(httpaccess.Config{Origins: cfg.CORSOrigins, Hosts: cfg.HostWhitelist, OwnHosts: cfg.OwnHosts, Logger: s.Log, Clock: s.Clock})
 	checker := health.New(probeTarget{s.serviceBase}, cfg.Registerer, s.Log)
 	etcd := pages.Etcd{
 		ServerVersion: service.ServerVersion, ClusterVersion: service.ClusterVersion, StorageVersion: service.StorageVersion,
@@ -58,10 +60,7 @@ func (s *Server) initHTTP() {
 	if cfg.Admission != nil {
 		s.opsPages.Handle("/debug/flowcontrol/", cfg.Admission.Handler())
 	}
-	s.ops = pages.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		defer s.logHTTPPanic(r)
-		s.opsPages.ServeHTTP(w, r)
-	}))
+	s.ops = pages.NewServer(http.HandlerFunc(s.serveOps))
 	connections := entrance.LimitHTTP(s.ops)
 	promauto.With(cfg.Registerer).NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pebbledash_gateway_metrics_connections", Help: "Number of open connections to --listen-metrics-urls.",
@@ -76,10 +75,40 @@ func (s *Server) isMemoryWanted(blocked time.Duration) bool {
 // Ops returns the HTTP mux for --listen-metrics-urls. Pages may be added to it until ServeOps is called.
 func (s *Server) Ops() *pages.Mux { return s.opsPages }
 
-// CheckHost reports whether a request uses TLS or names a host in Config.HostWhitelist. If it does neither,
-// CheckHost writes an error response.
+// CheckHost reports whether the operators' listener may serve a request for its host name. If not, CheckHost writes an
+// error response.
 func (s *Server) CheckHost(w http.ResponseWriter, r *http.Request) bool {
-	return s.access.CheckHost(w, r)
+	// With users, DNS rebinding gains nothing: the browser has no password for the page's host name.
+	return s.access.CheckHost(w, r) && (s.Users.Current().Enabled() || s.access.CheckRebinding(w, r))
+}
+
+// serveOps serves the requests of the metrics listeners.
+func (s *Server) serveOps(w http.ResponseWriter, r *http.Request) {
+	defer s.logHTTPPanic(r)
+	if !s.access.CheckPage(w, r) {
+		return
+	}
+	// etcd serves these pages only to its clients. A metrics URL is often open to more callers.
+	if r.URL.Path == "/debug/vars" || strings.HasPrefix(r.URL.Path, "/debug/pprof/") {
+		if !s.maySeeProcess(r) {
+			http.Error(w, "pebbledash: only clients may see this page; ask for it at a client URL", http.StatusForbidden)
+			return
+		}
+		if !s.access.CheckHost(w, r) {
+			return
+		}
+	}
+	s.opsPages.ServeHTTP(w, r)
+}
+
+// maySeeProcess reports whether a caller of a metrics listener has a certificate, or is local and needs none.
+func (s *Server) maySeeProcess(r *http.Request) bool {
+	if s.cfg.HasClientCA {
+		return r.TLS != nil
+	}
+	_, isUnix := r.Context().Value(http.LocalAddrContextKey).(*net.UnixAddr)
+	from, _ := netip.ParseAddrPort(r.RemoteAddr) // The zero value is not a loopback address.
+	return isUnix || from.Addr().IsLoopback()
 }
 
 // logHTTPPanic logs a handler's panic, and aborts the response. Call it with defer.
@@ -97,12 +126,18 @@ const grpcContentType = "application/grpc"
 // serveHTTP serves the HTTP requests of the client ports.
 func (s *Server) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	defer s.logHTTPPanic(r)
-	if s.cfg.Transport == TransportGRPCGo && r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), grpcContentType) {
+	forwardsGRPC := s.cfg.Transport == TransportGRPCGo && !s.cfg.SplitHTTP
+	if forwardsGRPC && r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), grpcContentType) {
 		s.serveGRPCOverHTTP(w, r)
 		return
 	}
 	jsonapi.ResolveAlias(r)
 	if !s.access.CheckHost(w, r) {
+		return
+	}
+	if s.cfg.JSONNeedsTLS && r.TLS == nil && !s.cfg.DisableJSON && strings.HasPrefix(r.URL.Path, jsonapi.Path) {
+		http.Error(w, "pebbledash: clients need a certificate, so the JSON API needs TLS; use an https URL in --listen-client-http-urls",
+			http.StatusForbidden)
 		return
 	}
 	if s.ignoresCommonName(r) {

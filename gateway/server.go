@@ -123,7 +123,7 @@ func New(cfg Config, store Store) *Server {
 	s.Users = newAuthority(&cfg, store, s.Stopping)
 	s.mux = connmux.New(connmux.Config{
 		OnlyGRPC: cfg.Transport == TransportGRPCGo, MaxConnections: cfg.MaxConnections, MaxPending: cfg.MaxPendingConnections,
-		Logger: cfg.Logger, Clock: cfg.Clock,
+		IsSplit: cfg.SplitHTTP, Logger: cfg.Logger, Clock: cfg.Clock,
 	})
 	s.metrics = newServerMetrics(&cfg, s.codec, s.mux.Connections(), s.Users)
 	registerMemoryMetrics(cfg.Registerer, s.memory)
@@ -175,6 +175,10 @@ func (s *Server) newGRPCServer() grpcServer {
 	if s.cfg.Transport == TransportGRPCGo {
 		return s.newGRPCGoServer()
 	}
+	var plainHTTP http.Handler
+	if !s.cfg.SplitHTTP {
+		plainHTTP = http.HandlerFunc(s.serveHTTP)
+	}
 	return transport.New(transport.Config{
 		Credentials:       s.mux,
 		HandshakeTimeout:  s.cfg.HandshakeTimeout,
@@ -188,7 +192,7 @@ func (s *Server) newGRPCServer() grpcServer {
 		FlowOf:            func(method string, start []byte) uint64 { return s.flowOf(grpccodec.PeekKey(method, start)) },
 		ErrNoMemory:       rpctypes.ErrGRPCRequestTooManyRequests,
 		Stalled:           s.stalls.Count,
-		HTTP:              http.HandlerFunc(s.serveHTTP),
+		HTTP:              plainHTTP,
 		MaxMessageBytes:   s.cfg.MaxRequestBytes + recvOverhead,
 		MaxStreams:        s.cfg.MaxConcurrentStreams,
 		KeepaliveMinTime:  s.cfg.KeepaliveMinTime,
@@ -232,6 +236,14 @@ func (s *Server) Serve(l net.Listener) error {
 // config.
 func (s *Server) ServeOptionalTLS(l net.Listener, config *tls.Config) error {
 	return s.serveGRPC(s.mux.OptionalTLSListener(l, config))
+}
+
+// ServeHTTPOnly is like Serve, but serves no gRPC. If optionalTLS is not nil, it accepts both plaintext and TLS clients.
+//
+// REQUIRES: Config.SplitHTTP is set.
+func (s *Server) ServeHTTPOnly(l net.Listener, optionalTLS *tls.Config) error {
+	// The gRPC server only accepts the connections. The Mux passes them on.
+	return s.serveGRPC(s.mux.HTTPOnlyListener(l, optionalTLS))
 }
 
 func (s *Server) serveGRPC(l net.Listener) error {

@@ -301,6 +301,10 @@ func (s *memberServer) gatewayConfig(ver string, limits *admission.Limiter, toke
 		DisableJSON:           !c.EnableGRPCGateway,
 		CORSOrigins:           c.CORS,
 		HostWhitelist:         c.HostWhitelist,
+		OwnHosts:              hostsOf(c.AdvertiseClientURLs),
+		SplitHTTP:             len(c.ListenClientHTTPURLs) > 0,
+		JSONNeedsTLS:          len(c.ListenClientHTTPURLs) > 0 && c.ClientsNeedCert(),
+		HasClientCA:           c.TLS.TrustedCAFile != "",
 		Profiling:             c.EnablePprof,
 		ExtensiveMetrics:      c.ExtensiveMetrics,
 		TracerProvider:        s.traces.provider(),
@@ -407,13 +411,7 @@ func (s *memberServer) Serve() error {
 			// Clients that connected earlier wait in the socket's listen backlog.
 			close(s.ready)
 			for _, l := range slices.Concat(env.ClientListeners, env.GroupListeners) {
-				go func() {
-					if l.OptionalTLS != nil {
-						served <- s.gateway.ServeOptionalTLS(l, l.OptionalTLS)
-						return
-					}
-					served <- s.gateway.Serve(l)
-				}()
+				go func() { served <- s.serveClients(l) }()
 			}
 		case err := <-served:
 			if err != nil {
@@ -431,6 +429,16 @@ func (s *memberServer) Serve() error {
 		}
 	}
 	return nil
+}
+
+func (s *memberServer) serveClients(l Listener) error {
+	switch {
+	case s.env.Config.IsHTTPOnly(l.URL):
+		return s.gateway.ServeHTTPOnly(l, l.OptionalTLS)
+	case l.OptionalTLS != nil:
+		return s.gateway.ServeOptionalTLS(l, l.OptionalTLS)
+	}
+	return s.gateway.Serve(l)
 }
 
 // missingMembersDelay is how long a starting member waits before it logs which members are missing.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli"
 	"github.com/pebbledash/pebbledash/gateway/serving/health"
+	"github.com/pebbledash/pebbledash/gateway/serving/httpaccess"
 	"github.com/pebbledash/pebbledash/gateway/serving/pages"
 	"github.com/pebbledash/pebbledash/pkg/entrance"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -38,15 +39,44 @@ func serveProbes(env *Env, reg *prometheus.Registry, check string, status func()
 	probes := health.New(waitingMember{check}, reg, slog.New(slog.DiscardHandler))
 	probes.Install(mux, health.Check{Name: check, Run: func(context.Context) error { return errors.New(status().Summary) }})
 	probes.InstallHealthz(mux)
-	server := pages.NewServer(mux)
-	entrance.LimitHTTP(server)
-	// Refuse HTTP/2, so that gRPC's clients see a member that is down, and use another.
-	server.Protocols = new(http.Protocols)
-	server.Protocols.SetHTTP1(true)
-	for _, l := range slices.Concat(env.MetricsListeners, env.ClientListeners, env.GroupListeners) {
-		go func() { _ = server.Serve(l) }() // The member's work does not depend on it.
+	c := env.Config
+	access := httpaccess.New(httpaccess.Config{
+		Origins: c.CORS, Hosts: c.HostWhitelist, OwnHosts: hostsOf(c.AdvertiseClientURLs), Logger: env.Logger, Clock: env.Clock,
+	})
+	var servers []*http.Server
+	serve := func(listeners []Listener, admits func(http.ResponseWriter, *http.Request) bool) {
+		server := pages.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if admits(w, r) {
+				mux.ServeHTTP(w, r)
+			}
+		}))
+		entrance.LimitHTTP(server)
+		// Refuse HTTP/2, so that gRPC's clients see a member that is down, and use another.
+		server.Protocols = new(http.Protocols)
+		server.Protocols.SetHTTP1(true)
+		servers = append(servers, server)
+		for _, l := range listeners {
+			go func() { _ = server.Serve(l) }() // The member's work does not depend on it.
+		}
 	}
-	return func() { _ = server.Close() }
+	var withHTTP, onlyGRPC []Listener
+	for _, l := range slices.Concat(env.ClientListeners, env.GroupListeners) {
+		if len(c.ListenClientHTTPURLs) == 0 || c.IsHTTPOnly(l.URL) {
+			withHTTP = append(withHTTP, l)
+		} else {
+			onlyGRPC = append(onlyGRPC, l)
+		}
+	}
+	serve(env.MetricsListeners, access.CheckPage)
+	serve(withHTTP, func(w http.ResponseWriter, r *http.Request) bool {
+		return access.CheckHost(w, r) && access.CheckPage(w, r)
+	})
+	serve(onlyGRPC, func(http.ResponseWriter, *http.Request) bool { panic(http.ErrAbortHandler) })
+	return func() {
+		for _, server := range servers {
+			_ = server.Close()
+		}
+	}
 }
 
 // registerNoLeader adds the metrics by which etcd's alerts, and ours, notice a member that serves nobody.

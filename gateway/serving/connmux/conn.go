@@ -21,6 +21,8 @@ type conn struct {
 	slot *entrance.Slot
 	// optionalTLS is copied from the listener.
 	optionalTLS *tls.Config
+	// isHTTPOnly is copied from the listener.
+	isHTTPOnly bool
 	// peeked holds bytes that were read ahead. Read returns them first.
 	peeked []byte
 	// passedToHTTP is set once the HTTP server has the connection. Only the handshake's goroutine uses this field.

@@ -17,6 +17,7 @@
 //     so the server that gets the connection still reads them. With grpc-go (Config.OnlyGRPC), a client that offers
 //     both protocols goes straight to the HTTP server.
 //  2. A connection counts against the limits until it is closed, whichever server has it.
+//  3. With Config.IsSplit, the gRPC server gets no connection of a [Mux.HTTPOnlyListener], and the HTTP server gets no other.
 //
 // All methods of a Mux may be called concurrently.
 package connmux

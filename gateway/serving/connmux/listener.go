@@ -18,6 +18,18 @@ func (m *Mux) OptionalTLSListener(l net.Listener, config *tls.Config) net.Listen
 	return &listener{Listener: l, mux: m, optionalTLS: ServerTLS(config)}
 }
 
+// HTTPOnlyListener is like Listener, for a port that serves no gRPC. If config is not nil, the port accepts both TLS and
+// plain text.
+//
+// REQUIRES: Config.IsSplit is set.
+func (m *Mux) HTTPOnlyListener(l net.Listener, config *tls.Config) net.Listener {
+	only := &listener{Listener: l, mux: m, isHTTPOnly: true}
+	if config != nil {
+		only.optionalTLS = ServerTLS(config)
+	}
+	return only
+}
+
 // HTTPListener returns the listener for the HTTP server.
 func (m *Mux) HTTPListener() net.Listener { return httpListener{m} }
 
@@ -26,6 +38,8 @@ type listener struct {
 	mux *Mux
 	// optionalTLS, if set, allows both TLS and plain text. The client's first byte decides which is used.
 	optionalTLS *tls.Config
+	// isHTTPOnly is set if no connection may reach the gRPC server.
+	isHTTPOnly bool
 }
 
 func (l *listener) Accept() (net.Conn, error) {
@@ -35,7 +49,7 @@ func (l *listener) Accept() (net.Conn, error) {
 			return nil, err
 		}
 		if slot, ok := l.mux.limiter.Admit(c); ok {
-			return &conn{Wrapper: entrance.Wrapper{Conn: c}, raw: c, slot: slot, optionalTLS: l.optionalTLS}, nil
+			return &conn{Wrapper: entrance.Wrapper{Conn: c}, raw: c, slot: slot, optionalTLS: l.optionalTLS, isHTTPOnly: l.isHTTPOnly}, nil
 		}
 		_ = c.Close()
 	}

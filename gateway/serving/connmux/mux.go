@@ -24,6 +24,7 @@ const tlsHandshake = 0x16
 
 var (
 	errForeignConn = errors.New("connmux: the connection was not accepted through Mux.Listener")
+	errWrongPort   = errors.New("connmux: the port does not serve the client's protocol")
 	errCannotDial  = errors.New("connmux: a Mux only accepts connections, and cannot be used to dial")
 )
 
@@ -31,6 +32,8 @@ var (
 type Config struct {
 	// OnlyGRPC is set if the gRPC server can serve only gRPC calls, and no other HTTP requests.
 	OnlyGRPC bool
+	// IsSplit is set if each listener serves either gRPC or HTTP. See [Mux.HTTPOnlyListener].
+	IsSplit bool
 	// MaxConnections limits the connections across all listeners. MaxPending limits the connections whose protocol is
 	// not known yet.
 	MaxConnections, MaxPending int
@@ -50,6 +53,7 @@ type Mux struct {
 	handshakeLogThrottle throttle.Throttle
 
 	onlyGRPC bool
+	isSplit  bool
 
 	// limiter tracks all connections, including those in their handshake. [Mux.Close] uses it to abort the handshakes,
 	// so that they cannot delay gRPC's shutdown.
@@ -64,6 +68,7 @@ func New(cfg Config) *Mux {
 		http:     make(chan net.Conn),
 		stopping: make(chan struct{}),
 		onlyGRPC: cfg.OnlyGRPC,
+		isSplit:  cfg.IsSplit,
 		log:      cfg.Logger,
 		clock:    cfg.Clock,
 		limiter: entrance.New(entrance.Config{
@@ -112,13 +117,19 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 			CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity},
 		}
 	}
-	if c.offersBoth && m.onlyGRPC {
+	// net/http speaks HTTP/2 only after TLS has negotiated it.
+	isForHTTP2 := c.isHTTPOnly && t != nil && t.ConnectionState().NegotiatedProtocol == "h2"
+	if isForHTTP2 || (c.offersBoth && m.onlyGRPC && !m.isSplit) {
 		return nil, nil, m.passToHTTP(c, t)
 	}
 
 	isGRPC, err := c.sniff()
 	if err != nil {
 		return nil, nil, err
+	}
+	if m.isSplit && isGRPC == c.isHTTPOnly {
+		m.logWrongPort(c)
+		return nil, nil, errWrongPort
 	}
 	if isGRPC && m.onlyGRPC {
 		return closableConn{c}, info, nil
@@ -155,6 +166,13 @@ func (m *Mux) handshakeFailed(c net.Conn, err error) {
 	if skipped, ok := m.handshakeLogThrottle.Allow(m.clock.Now()); ok {
 		m.log.Warn("a client's TLS handshake failed", slog.String("address", c.RemoteAddr().String()),
 			slog.Any("error", err), slog.Int("suppressed", skipped))
+	}
+}
+
+func (m *Mux) logWrongPort(c net.Conn) {
+	if skipped, ok := m.handshakeLogThrottle.Allow(m.clock.Now()); ok {
+		m.log.Warn("refused a client at the wrong port: --listen-client-http-urls serves only HTTP, and the other client URLs only gRPC",
+			slog.String("address", c.RemoteAddr().String()), slog.String("local_address", c.LocalAddr().String()), slog.Int("suppressed", skipped))
 	}
 }
 

@@ -16,8 +16,12 @@ const wildcard = "*"
 
 // Config configures a Policy.
 type Config struct {
-	// Origins and Hosts list the allowed origins and hosts. An empty list, or "*", allows all.
-	Origins, Hosts []string
+	// Origins lists the origins whose pages are allowed. "*" allows all.
+	Origins []string
+	// Hosts lists the host names that are accepted without TLS. An empty list, or "*", accepts all.
+	Hosts []string
+	// OwnHosts lists the member's own host names. No web page can point them elsewhere.
+	OwnHosts []string
 
 	Logger *slog.Logger
 	Clock  clock.Clock
@@ -26,15 +30,15 @@ type Config struct {
 // A Policy decides whether to allow a request, based on its origin and host.
 type Policy struct {
 	origins, hosts []string
-	// protection refuses state-changing requests from foreign origins. It is nil if all origins are allowed.
-	protection *http.CrossOriginProtection
+	// ownHosts has the names, in lower case, by which a browser may call the member without TLS.
+	ownHosts []string
 
 	log                                *slog.Logger
 	clock                              clock.Clock
 	hostLogThrottle, originLogThrottle throttle.Throttle
 }
 
-// New returns a Policy. It logs invalid origins.
+// New returns a Policy.
 func New(cfg Config) *Policy {
 	p := &Policy{log: cfg.Logger, clock: cfg.Clock}
 	for _, h := range cfg.Hosts {
@@ -43,16 +47,8 @@ func New(cfg Config) *Policy {
 	for _, o := range cfg.Origins {
 		p.origins = append(p.origins, trimDefaultPort(o))
 	}
-	if p.AllowsOrigin(wildcard) {
-		return p
-	}
-	// Refuse requests from other origins outright. CORS headers only keep a foreign page from reading the response. The
-	// page could still cause a write, by submitting a form.
-	p.protection = http.NewCrossOriginProtection()
-	for _, o := range p.origins {
-		if err := p.protection.AddTrustedOrigin(o); err != nil {
-			p.log.Warn("--cors names an invalid origin", slog.String("origin", o), slog.Any("error", err))
-		}
+	for _, h := range slices.Concat([]string{"localhost"}, p.hosts, cfg.OwnHosts) {
+		p.ownHosts = append(p.ownHosts, strings.ToLower(h))
 	}
 	return p
 }
@@ -68,16 +64,18 @@ func trimDefaultPort(origin string) string {
 	return origin
 }
 
-func allowed(list []string, value string) bool {
-	return len(list) == 0 || slices.Contains(list, wildcard) || slices.Contains(list, value)
+func matches(list []string, value string) bool {
+	return slices.Contains(list, wildcard) || slices.Contains(list, value)
 }
 
 // AllowsOrigin reports whether web pages of an origin may send requests.
-func (p *Policy) AllowsOrigin(origin string) bool { return allowed(p.origins, trimDefaultPort(origin)) }
+func (p *Policy) AllowsOrigin(origin string) bool { return matches(p.origins, trimDefaultPort(origin)) }
 
-// CheckOrigin sets the CORS headers, and reports whether the request should be served. If CheckOrigin returns false, it
-// has already written the response.
+// CheckOrigin is like [Policy.CheckPage], but also sets the CORS headers, and answers preflight requests.
 func (p *Policy) CheckOrigin(w http.ResponseWriter, r *http.Request) bool {
+	if !p.CheckPage(w, r) {
+		return false
+	}
 	origin := r.Header.Get("Origin")
 	if p.AllowsOrigin(wildcard) {
 		origin = wildcard
@@ -87,9 +85,6 @@ func (p *Policy) CheckOrigin(w http.ResponseWriter, r *http.Request) bool {
 		h.Add("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE")
 		h.Add("Access-Control-Allow-Origin", origin)
 		h.Add("Access-Control-Allow-Headers", "accept, content-type, authorization")
-	} else if p.protection.Check(r) != nil {
-		p.refuseOrigin(w, origin)
-		return false
 	}
 	if r.Method == http.MethodOptions {
 		w.WriteHeader(http.StatusOK)
@@ -98,9 +93,42 @@ func (p *Policy) CheckOrigin(w http.ResponseWriter, r *http.Request) bool {
 	return true
 }
 
+// CheckPage reports whether a request comes from an allowed web page, or from none. If not, it writes an error response.
+func (p *Policy) CheckPage(w http.ResponseWriter, r *http.Request) bool {
+	origin := r.Header.Get("Origin")
+	if p.AllowsOrigin(origin) {
+		return true
+	}
+	// Refuse outright. Missing CORS headers would only keep the page from reading the response, and not from writing.
+	if isCrossSite(r) {
+		p.refuseOrigin(w, origin)
+		return false
+	}
+	return p.CheckRebinding(w, r)
+}
+
+// CheckRebinding reports whether a request is safe from DNS rebinding. If not, it writes an error response.
+func (p *Policy) CheckRebinding(w http.ResponseWriter, r *http.Request) bool {
+	if r.TLS != nil || !isFromBrowser(r) {
+		return true
+	}
+	host := strings.ToLower(Hostname(r))
+	origin := "http://" + r.Host
+	if net.ParseIP(host) != nil || strings.HasSuffix(host, ".localhost") || slices.Contains(p.ownHosts, host) || p.AllowsOrigin(origin) {
+		return true
+	}
+	if skipped, ok := p.hostLogThrottle.Allow(p.clock.Now()); ok {
+		p.log.Warn("refused a request from a browser: the host name is not this member's, and its origin is not in --cors",
+			slog.String("origin", origin), slog.Int("suppressed", skipped))
+	}
+	http.Error(w, "pebbledash: any web page could point this host name at the member; use the member's IP address or TLS, "+
+		"or add this origin to --cors", http.StatusMisdirectedRequest)
+	return false
+}
+
 // CheckHost reports whether the request uses TLS or names an allowed host. If not, CheckHost writes an error response.
 func (p *Policy) CheckHost(w http.ResponseWriter, r *http.Request) bool {
-	if host := Hostname(r); r.TLS == nil && !allowed(p.hosts, host) {
+	if host := Hostname(r); r.TLS == nil && len(p.hosts) > 0 && !matches(p.hosts, host) {
 		p.refuseHost(w, host)
 		return false
 	}

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"math"
 	"net"
+	"net/url"
+	"slices"
 	"time"
 
 	"github.com/spf13/pflag"
@@ -62,7 +64,7 @@ func (o *ClientOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.Var(&o.ListenURLs, "listen-client-urls",
 		"URLs on which to listen for clients: http, https, unix or unixs.")
 	fs.Var(&o.ListenHTTPURLs, "listen-client-http-urls",
-		"Additional URLs on which to listen for clients. Like --listen-client-urls, they serve both gRPC and HTTP.")
+		"URLs that serve only HTTP: JSON, health checks and metrics. If set, the other client URLs serve only gRPC.")
 	fs.DurationVar(&o.SlowRequest, "warning-unary-request-duration", o.SlowRequest,
 		"Log calls that take longer than this (0 for the default).")
 	fs.Var(&o.AdvertiseURLs, "advertise-client-urls",
@@ -112,6 +114,7 @@ func (o *ClientOptions) Validate() []error {
 	}
 	errs = append(errs, o.ListenURLs.checkBind("listen-client-urls")...)
 	errs = append(errs, o.ListenHTTPURLs.checkBind("listen-client-http-urls")...)
+	errs = append(errs, o.validateSplit()...)
 	if len(o.AdvertiseURLs) == 0 {
 		errs = append(errs, errors.New("--advertise-client-urls is required when --listen-client-urls is set explicitly"))
 	}
@@ -138,6 +141,23 @@ func (o *ClientOptions) Validate() []error {
 	return errs
 }
 
+// validateSplit checks that each address serves either gRPC or HTTP, if --listen-client-http-urls is set.
+func (o *ClientOptions) validateSplit() (errs []error) {
+	for _, u := range o.ListenHTTPURLs {
+		if slices.ContainsFunc(o.ListenURLs, func(other url.URL) bool { return other == u || SameAddress(u, other) }) {
+			errs = append(errs, fmt.Errorf("--listen-client-urls and --listen-client-http-urls cannot share the address of %s; "+
+				"to serve both gRPC and HTTP there, use only --listen-client-urls", u.String()))
+		}
+	}
+	for i, u := range o.ListenURLs {
+		if len(o.ListenHTTPURLs) > 0 && slices.ContainsFunc(o.ListenURLs[:i], func(other url.URL) bool { return SameAddress(u, other) }) {
+			errs = append(errs, fmt.Errorf("--listen-client-urls has the address of %s with and without TLS, and because of "+
+				"--listen-client-http-urls etcd would serve only TLS there; remove the URL without TLS, or give it another port", u.String()))
+		}
+	}
+	return errs
+}
+
 func defaultKeepAlive() KeepAliveConfig {
 	return KeepAliveConfig{MinTime: 5 * time.Second, Interval: 2 * time.Hour, Timeout: 20 * time.Second}
 }
@@ -158,6 +178,7 @@ func (k KeepAliveConfig) withDefaults() KeepAliveConfig {
 
 func (o *ClientOptions) applyTo(c *CompletedConfig) {
 	c.ListenClientURLs = append(o.ListenURLs.list(), o.ListenHTTPURLs.list()...)
+	c.ListenClientHTTPURLs = o.ListenHTTPURLs.list()
 	c.SlowRequest = o.SlowRequest
 	c.GRPCTransport = o.GRPCTransport
 	c.AdvertiseClientURLs = o.AdvertiseURLs.list()

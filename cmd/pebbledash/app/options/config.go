@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"net/url"
+	"slices"
 	"time"
 
 	cliflag "k8s.io/component-base/cli/flag"
@@ -73,7 +74,11 @@ type CompletedConfig struct {
 	// leads all groups.
 	SpreadLeaders bool
 
-	ListenClientURLs    []url.URL
+	// ListenClientURLs has the URLs of both --listen-client-urls and --listen-client-http-urls.
+	ListenClientURLs []url.URL
+	// ListenClientHTTPURLs has those of them that serve only HTTP. If there are any, the others serve only gRPC.
+	ListenClientHTTPURLs []url.URL
+
 	AdvertiseClientURLs []url.URL
 	ListenMetricsURLs   []url.URL
 	ListenOperatorsURLs []url.URL
@@ -104,7 +109,7 @@ type CompletedConfig struct {
 
 	// EnableGRPCGateway serves the API as JSON.
 	EnableGRPCGateway bool
-	// CORS lists the origins that may use the API from a browser. An empty list allows all.
+	// CORS lists the origins that may use the API from a browser. "*" allows all.
 	CORS []string
 	// HostWhitelist lists the host names that are accepted in HTTP requests without TLS. An empty list allows all.
 	HostWhitelist []string
@@ -237,6 +242,17 @@ type LogRotation struct {
 // ElectionTicks returns the election timeout in heartbeat intervals, rounded down as in etcd.
 func (c *CompletedConfig) ElectionTicks() int {
 	return int(c.ElectionTimeout / c.HeartbeatInterval)
+}
+
+// IsHTTPOnly reports whether u is in --listen-client-http-urls.
+func (c *CompletedConfig) IsHTTPOnly(u url.URL) bool {
+	return slices.Contains(c.ListenClientHTTPURLs, u)
+}
+
+// ClientsNeedCert reports whether every URL in --listen-client-urls asks for a certificate.
+func (c *CompletedConfig) ClientsNeedCert() bool {
+	isOpen := func(u url.URL) bool { return !Secure(u) && !c.IsHTTPOnly(u) }
+	return c.TLS.TrustedCAFile != "" && !slices.ContainsFunc(c.ListenClientURLs, isOpen)
 }
 
 // HasPrefixFlag reports whether the user has set --etcd-prefix.

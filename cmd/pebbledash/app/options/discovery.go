@@ -63,7 +63,7 @@ func (o *DiscoveryOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.SRV, "discovery-srv", o.SRV,
 		"DNS domain whose SRV records _etcd-server-ssl._tcp and _etcd-server._tcp name the members of a new cluster.")
 	fs.StringVar(&o.ServiceName, "discovery-srv-name", o.ServiceName, "Suffix of the SRV record names, as in _etcd-server-ssl-SUFFIX._tcp.")
-	ListVar(fs, &o.Endpoints, "discovery-endpoints", o.Endpoints,
+	etcdListVar(fs, &o.Endpoints, "discovery-endpoints",
 		"Comma-separated endpoints of the discovery service. The members of a new cluster use this service to find each other.")
 	fs.StringVar(&o.Token, "discovery-token", o.Token,
 		"Name of the new cluster at the discovery service. The expected number of members is read from the key "+

@@ -28,6 +28,7 @@
 //	foretcd.go     the flags and values that etcd would refuse
 //	suggest.go     the nearest match for a mistyped name
 //	list.go        the flag type for lists of strings
+//	ambiguous.go   the lists that etcd reads differently, and that are refused
 //	urls.go        the flag type for URLs, and their socket addresses
 //	resources.go   warnings about the names of resources in flags
 //

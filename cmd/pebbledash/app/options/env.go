@@ -53,7 +53,8 @@ func ApplyEnv(fs *pflag.FlagSet, environ []string) (warnings []string, err error
 				warnings = append(warnings, fmt.Sprintf("ignoring the whitespace or quotation marks around the value "+
 					"of environment variable %s", key))
 			}
-			if clean == "" {
+			// To etcd, a pair of quotation marks is an allowed name, and shuts out all others.
+			if clean == "" && !strings.Contains(name, "-cert-allowed-") {
 				continue
 			}
 			if strings.Contains(strings.ReplaceAll(clean, "\t", " "), " #") && !hasPassword(name) {

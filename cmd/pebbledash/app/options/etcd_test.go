@@ -17,6 +17,7 @@ import (
 
 // otherDefaults are the flags whose defaults differ from etcd's, and why.
 var otherDefaults = map[string]string{
+	"cors":            "no web page may use the API unless the flag names it",
 	"initial-cluster": "it follows from --name and --initial-advertise-peer-urls",
 }
 

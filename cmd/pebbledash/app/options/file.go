@@ -32,6 +32,8 @@ type section struct {
 	flags map[string]string
 	// ignoredKeys holds the YAML keys that Pebbledash ignores. Each value explains why.
 	ignoredKeys map[string]string
+	// refusedKeys maps each key that restricts access in etcd, and is not read here, to the key that replaces it.
+	refusedKeys map[string]string
 	// sections are the nested sections, by key.
 	sections map[string]section
 	// If onlyListed is set, a YAML key is ignored unless it is listed in section.flags.
@@ -65,8 +67,8 @@ var (
 			}},
 			// In etcd's configuration file, only the next two sections can set a certificate revocation list. They are
 			// named after fields of etcd's embed.Config.
-			"clienttlsinfo":  {onlyListed: true, flags: map[string]string{"crlfile": "client-crl-file"}},
-			"peertlsinfo":    {onlyListed: true, flags: map[string]string{"crlfile": "peer-crl-file"}},
+			"clienttlsinfo":  tlsInfo("client"),
+			"peertlsinfo":    tlsInfo("peer"),
 			"socket-options": {prefix: "socket-"},
 			"discovery-config": {prefix: "discovery-", sections: map[string]section{
 				"client": {prefix: "discovery-", sections: discoveryParts, ignoredKeys: map[string]string{
@@ -77,6 +79,14 @@ var (
 		},
 	}
 )
+
+// tlsInfo returns the section ClientTLSInfo or PeerTLSInfo.
+func tlsInfo(side string) section {
+	return section{onlyListed: true, flags: map[string]string{"crlfile": side + "-crl-file"}, refusedKeys: map[string]string{
+		"allowedcn": side + "-transport-security.allowed-cn", "allowedhostname": side + "-transport-security.allowed-hostname",
+		"ciphersuites": "cipher-suites",
+	}}
+}
 
 // fileReader sets flags from a configuration file.
 type fileReader struct {
@@ -95,12 +105,24 @@ func (o *Options) ApplyFile(fs *pflag.FlagSet, data []byte) (warnings []string, 
 	root, err := r.parse(data)
 	if err == nil {
 		r.read("", root, rootSection)
+		r.checkPlace("client-cert-auth", "cert-file", "client-transport-security.")
+		r.checkPlace("peer-skip-client-san-verification", "peer-cert-file", "peer-transport-security.")
 		err = errors.Join(r.errs...)
 	}
 	if err != nil {
 		return r.warnings, fmt.Errorf("--%s: %w", ConfigFileFlag, err)
 	}
 	return r.warnings, nil
+}
+
+// checkPlace refuses a flag that admits more callers, if it is outside the section that has the certificate. etcd ignores
+// it there.
+func (r *fileReader) checkPlace(flag, certFlag, section string) {
+	isInSection := func(name string) bool { return strings.HasPrefix(r.setBy[name], section) }
+	if isOn, _ := r.fs.GetBool(flag); isOn && r.setBy[flag] != "" && !isInSection(flag) && isInSection(certFlag) {
+		r.errs = append(r.errs, fmt.Errorf("%s: etcd ignores the key in this place; remove it, or write it as %s%s",
+			r.setBy[flag], section, strings.TrimPrefix(flag, "peer-")))
+	}
 }
 
 // parse returns the first YAML document in data, or nil if that document is empty.
@@ -171,6 +193,10 @@ func (r *fileReader) read(path string, n *yaml.Node, s section) {
 
 // set sets the flag that corresponds to a key of the configuration file.
 func (r *fileReader) set(path, key string, n *yaml.Node, s section) {
+	if other := s.refusedKeys[key]; other != "" && !isEmpty(n) {
+		r.addError(n, "%s: the key is not supported; use %s", path, other)
+		return
+	}
 	reason := s.ignoredKeys[key]
 	if s.onlyListed && s.flags[key] == "" {
 		reason = "only CRLFile is read from this section"
@@ -184,8 +210,7 @@ func (r *fileReader) set(path, key string, n *yaml.Node, s section) {
 		r.reportUnknown(path, key, n, s)
 		return
 	}
-	// An empty value counts as unset, except in `resource-groups: ""`. That setting puts all keys in one raft group.
-	if isEmpty(n) && (flag.Name != "resource-groups" || resolveAlias(n).Tag != "!!str") {
+	if isUnset(flag, n) {
 		return
 	}
 	text, err := fileValue(flag, n)
@@ -247,6 +272,17 @@ func resolveAlias(n *yaml.Node) *yaml.Node {
 	return n
 }
 
+// isUnset reports whether an empty value leaves the flag at its default.
+func isUnset(flag *pflag.Flag, n *yaml.Node) bool {
+	switch n = resolveAlias(n); {
+	case flag.Name == "resource-groups" && n.Tag == "!!str":
+		return false // The empty string puts all keys in one raft group.
+	case strings.Contains(flag.Name, "-cert-allowed-") && len(n.Content) > 0:
+		return false // To etcd, a list of empty names allows no other name.
+	}
+	return isEmpty(n)
+}
+
 // isEmpty reports whether a value is empty.
 func isEmpty(n *yaml.Node) bool {
 	n = resolveAlias(n)
@@ -273,7 +309,7 @@ func fileValue(flag *pflag.Flag, n *yaml.Node) (string, error) {
 				continue
 			}
 			text := scalar(flag, element)
-			if strings.HasSuffix(flag.Name, "-allowed-cn") { // Quote a certificate's CN, as it may contain a comma.
+			if strings.Contains(flag.Name, "-allowed-") { // Quote a certificate's name, as it may contain a comma.
 				text = `"` + strings.ReplaceAll(text, `"`, `""`) + `"`
 			}
 			parts = append(parts, text)

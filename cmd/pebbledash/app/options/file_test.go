@@ -2,6 +2,7 @@ package options
 
 import (
 	"encoding/binary"
+	"errors"
 	"strings"
 	"testing"
 	"unicode/utf16"
@@ -277,4 +278,21 @@ func TestDurationWithoutUnit(t *testing.T) {
 	for value, warnings := range map[string]int{"300": 1, "0": 0, "300s": 0, "500us": 0, "300000000000": 0} {
 		require.Len(t, config(t, "corrupt-check-time: "+value).Warnings, warnings, value)
 	}
+}
+
+// etcd admits fewer callers with each of these files than a reader would expect.
+func TestFileThatEtcdReadsDifferently(t *testing.T) {
+	const tls = "{cert-file: a.crt, key-file: a.key, trusted-ca-file: ca.crt"
+	for file, want := range map[string]string{
+		"ClientTLSInfo: {AllowedCN: a}":                                                  "use client-transport-security.allowed-cn",
+		"PeerTLSInfo: {AllowedHostname: a}":                                              "use peer-transport-security.allowed-hostname",
+		"client-cert-auth: true\nclient-transport-security: " + tls + "}":                "write it as client-transport-security.client-cert-auth",
+		"peer-skip-client-san-verification: true\npeer-transport-security: " + tls + "}": "write it as peer-transport-security.skip-client-san",
+		"peer-transport-security: " + tls + ", allowed-cn: ['']}":                        "--peer-cert-allowed-cn is empty",
+	} {
+		o, flags := allFlags()
+		_, err := o.ApplyFile(flags, []byte(file))
+		require.ErrorContains(t, errors.Join(append(o.Complete(flags.Changed).Validate(), err)...), want)
+	}
+	require.Equal(t, []string{"a,b"}, config(t, "peer-transport-security: "+tls+", allowed-hostname: ['a,b']}").PeerTLS.AllowedHosts)
 }

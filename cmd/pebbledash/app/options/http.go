@@ -18,16 +18,16 @@ type HTTPOptions struct {
 }
 
 func newHTTPOptions() *HTTPOptions {
-	return &HTTPOptions{JSON: true, CORS: wildcard, HostWhitelist: wildcard}
+	return &HTTPOptions{JSON: true, HostWhitelist: wildcard}
 }
 
 // AddFlags registers the flags for these options with fs.
 func (o *HTTPOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.BoolVar(&o.JSON, "enable-grpc-gateway", o.JSON, "Serve the API as JSON below /v3/.")
 	fs.StringVar(&o.CORS, "cors", o.CORS,
-		"Origins whose web pages may use the API, as scheme://host:port, comma-separated; empty or * for all.")
+		"Origins whose web pages may use the API, as scheme://host:port, comma-separated; * for all.")
 	fs.StringVar(&o.HostWhitelist, "host-whitelist", o.HostWhitelist,
-		"Host names that are accepted for HTTP without TLS, comma-separated; empty or * for all.")
+		"Host names that are accepted for HTTP without TLS, comma-separated; * for all.")
 }
 
 // Validate checks these options, and returns an error for each problem that it finds.
@@ -42,8 +42,8 @@ func (o *HTTPOptions) Validate() (errs []error) {
 }
 
 func (o *HTTPOptions) origins() ([]string, error) {
-	if o.CORS == "" || o.CORS == wildcard {
-		return nil, nil
+	if o.CORS == wildcard {
+		return []string{wildcard}, nil
 	}
 	urls, err := parseURLs(o.CORS)
 	return Strings(urls), err

@@ -6,17 +6,26 @@ import (
 	"strings"
 
 	"github.com/spf13/pflag"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/flagforms"
 )
 
-// ListVar adds a comma-separated list flag that may be repeated. An element with a comma needs quotation marks.
+// ListVar adds a comma-separated list flag whose repeats add up. An element with a comma needs quotation marks.
 func ListVar(fs *pflag.FlagSet, values *[]string, name string, standard []string, usage string) {
 	*values = standard
 	fs.Var(&list{values: values}, name, usage)
 }
 
+// etcdListVar is like ListVar, but a repeat replaces the list, as in etcd.
+func etcdListVar(fs *pflag.FlagSet, values *[]string, name, usage string) {
+	fs.Var(flagforms.Replacing(&list{values: values, replaces: true}), name, usage)
+}
+
 type list struct {
-	values  *[]string
-	changed bool
+	values *[]string
+	// replaces is set if each value replaces the list. Otherwise only the first one does.
+	replaces bool
+	changed  bool
 }
 
 // Set implements pflag.Value.
@@ -25,7 +34,7 @@ func (l *list) Set(s string) error {
 	if err != nil {
 		return err
 	}
-	if !l.changed {
+	if l.replaces || !l.changed {
 		*l.values = nil
 	}
 	l.changed = true

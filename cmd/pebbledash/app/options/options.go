@@ -159,6 +159,7 @@ func (c CompletedOptions) Validate() []error {
 		c.o.Logging.Validate(),
 		c.o.Checks.Validate(),
 		c.validateListeners(),
+		c.validateLists(),
 		c.validateAuditWebhook(),
 	)
 }

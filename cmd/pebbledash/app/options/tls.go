@@ -61,10 +61,10 @@ func (o *SecurityOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.BoolVar(&c.ClientCertAuth, "client-cert-auth", c.ClientCertAuth,
 		"Require a certificate from every client. Needs --trusted-ca-file.")
 	fs.StringVar(&c.CRLFile, "client-crl-file", c.CRLFile, "Certificate revocation list (CRL) for client certificates, in PEM or DER.")
-	ListVar(fs, &c.AllowedNames, "client-cert-allowed-cn", c.AllowedNames,
-		"Accepted common names of clients' certificates, comma-separated; empty for all.")
-	ListVar(fs, &c.AllowedHosts, "client-cert-allowed-hostname", c.AllowedHosts,
-		"Host names to accept in client certificates, comma-separated. If empty, any host name is accepted.")
+	etcdListVar(fs, &c.AllowedNames, "client-cert-allowed-cn",
+		"Accepted common names of clients' certificates, comma-separated. By default all are accepted.")
+	etcdListVar(fs, &c.AllowedHosts, "client-cert-allowed-hostname",
+		"Host names to accept in client certificates, comma-separated. By default all are accepted.")
 	fs.StringVar(&c.DialCertFile, "client-cert-file", c.DialCertFile,
 		"Has no effect. In etcd, this is the client certificate that the server uses to connect to itself.")
 	fs.StringVar(&c.DialKeyFile, "client-key-file", c.DialKeyFile, "Private key of --client-cert-file.")
@@ -82,10 +82,10 @@ func (o *SecurityOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.BoolVar(&p.ClientCertAuth, "peer-client-cert-auth", p.ClientCertAuth,
 		"Require a certificate from every member that connects. Needs --peer-trusted-ca-file.")
 	fs.StringVar(&p.CRLFile, "peer-crl-file", p.CRLFile, "Certificate revocation list (CRL) for members' certificates, in PEM or DER.")
-	ListVar(fs, &p.AllowedNames, "peer-cert-allowed-cn", p.AllowedNames,
-		"Accepted common names of members' certificates, comma-separated; empty for all.")
-	ListVar(fs, &p.AllowedHosts, "peer-cert-allowed-hostname", p.AllowedHosts,
-		"Host names to accept in members' certificates, comma-separated. If empty, any host name is accepted.")
+	etcdListVar(fs, &p.AllowedNames, "peer-cert-allowed-cn",
+		"Accepted common names of members' certificates, comma-separated. By default all are accepted.")
+	etcdListVar(fs, &p.AllowedHosts, "peer-cert-allowed-hostname",
+		"Host names to accept in members' certificates, comma-separated. By default all are accepted.")
 	fs.BoolVar(&p.SkipSANVerification, "peer-skip-client-san-verification", p.SkipSANVerification,
 		"Accept a connection from another member even if its certificate does not list the address that it connects from.")
 	fs.BoolVar(&p.AutoTLS, "peer-auto-tls", p.AutoTLS,
@@ -96,7 +96,7 @@ func (o *SecurityOptions) AddFlags(fs *pflag.FlagSet) {
 			"certificate is replaced at the next start.")
 	fs.StringVar(&o.MinVersion, "tls-min-version", o.MinVersion, "Minimum version of TLS, \"TLS1.2\" or \"TLS1.3\".")
 	fs.StringVar(&o.MaxVersion, "tls-max-version", o.MaxVersion, "Maximum version of TLS; empty for the newest.")
-	ListVar(fs, &o.CipherSuites, "cipher-suites", o.CipherSuites,
+	etcdListVar(fs, &o.CipherSuites, "cipher-suites",
 		"Cipher suites for TLS 1.2, comma-separated, named as in Go's crypto/tls; empty for Go's defaults.")
 }
 
@@ -207,7 +207,9 @@ func (o *SecurityOptions) applyTo(c *CompletedConfig) {
 	if o.Client.DialCertFile != "" {
 		c.Warnings = append(c.Warnings, "--client-cert-file has no effect: this member does not connect to itself")
 	}
-	o.Client.warn(c, slices.Concat(c.ListenClientURLs, c.GroupListenClientURLs.URLs()))
+	// A URL for HTTP alone gives no keys without TLS, if the others ask for a certificate.
+	givesNoKeys := func(u url.URL) bool { return c.IsHTTPOnly(u) && c.ClientsNeedCert() }
+	o.Client.warn(c, slices.DeleteFunc(slices.Concat(c.ListenClientURLs, c.GroupListenClientURLs.URLs()), givesNoKeys))
 	o.Peer.warn(c, c.ListenPeerURLs)
 }
 

@@ -4,7 +4,8 @@
 // # Invariants
 //
 //  1. A form that pflag reads keeps its meaning.
-//  2. A repeated list flag adds to its list, or else the member warns of what it has dropped.
+//  2. A repeated list flag adds to its list, or else the member warns of what it has dropped. A repeat of etcd's
+//     flags replaces the list.
 //
 // Nothing here may be called concurrently for one flag.
 package flagforms

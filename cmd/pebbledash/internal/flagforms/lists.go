@@ -33,17 +33,55 @@ func AddsUp(flag *pflag.Flag) bool {
 type replacingList struct {
 	pflag.Value
 	elements []string
+	// lastText is the last value, as it was given.
+	lastText string
+	// etcdURLs is the list that etcd would have, if the flag takes URLs.
+	etcdURLs []string
 }
+
+// Replacing wraps a value whose Set replaces its list, so that [Warning] reports what a repeat has dropped.
+func Replacing(value pflag.Value) pflag.Value { return &replacingList{Value: value} }
 
 // Set implements pflag.Value.
 func (l *replacingList) Set(text string) error {
 	err := l.Value.Set(text)
 	l.elements = append(l.elements, l.current()...)
+	l.lastText = text
+	// etcd ignores an empty value, and a single URL that its list already has.
+	if l.Type() == "urls" && text != "" && !slices.Contains(l.etcdURLs, text) {
+		l.etcdURLs = l.current()
+	}
 	return err
 }
 
 func (l *replacingList) current() []string {
-	return strings.FieldsFunc(l.String(), func(r rune) bool { return r == ',' })
+	text := l.String()
+	if l.Type() == "strings" {
+		text = strings.TrimSuffix(strings.TrimPrefix(text, "["), "]")
+	}
+	return strings.FieldsFunc(text, func(r rune) bool { return r == ',' })
+}
+
+// missing returns those of the elements that the list does not have now.
+func (l *replacingList) missing(elements []string) []string {
+	current := l.current()
+	return slices.DeleteFunc(slices.Clone(elements), func(e string) bool { return slices.Contains(current, e) })
+}
+
+// LastText returns the last value of a flag whose repeats replace its list, as it was given.
+func LastText(flag *pflag.Flag) string {
+	if l, ok := flag.Value.(*replacingList); ok {
+		return l.lastText
+	}
+	return flag.Value.String()
+}
+
+// KeptByEtcd returns the URLs that a repeat of the flag has dropped, and that etcd would keep.
+func KeptByEtcd(flag *pflag.Flag) []string {
+	if l, ok := flag.Value.(*replacingList); ok {
+		return l.missing(l.etcdURLs)
+	}
+	return nil
 }
 
 // Warning describes the elements that a repeat of the flag has dropped. It returns "" if there are none.
@@ -52,8 +90,7 @@ func Warning(flag *pflag.Flag) string {
 	if !ok {
 		return ""
 	}
-	current := l.current()
-	dropped := slices.DeleteFunc(slices.Clone(l.elements), func(e string) bool { return slices.Contains(current, e) })
+	dropped := l.missing(l.elements)
 	if len(dropped) == 0 {
 		return ""
 	}
