@@ -63,7 +63,6 @@ endef
 run: build-dev ## a member on http://127.0.0.1:2379, with its data in ./data (ARGS=...)
 	exec ./bin/pebbledash --data-dir=data --log-format=console \
 		--listen-client-urls=http://127.0.0.1:2379 --advertise-client-urls=http://127.0.0.1:2379 \
-		--cors=http://127.0.0.1:2379 --host-whitelist=localhost,127.0.0.1 \
 		--listen-operators-urls=http://127.0.0.1:2383 --console $(ARGS)
 cluster: build-dev ## three members on 127.0.0.1 (MEMBERS=5 ARGS=...)
 	exec manifests/cluster.sh $(ARGS)

@@ -70,7 +70,6 @@ for ((i = 1; i <= members; i++)); do
 	: >"$log"
 	bin/pebbledash --log-format=console --name="m$i" --data-dir="$data/m$i" \
 		--listen-client-urls="$(client "$i")" --advertise-client-urls="$(client "$i")" \
-		--cors="$(client "$i")" --host-whitelist="localhost,$address" \
 		--listen-operators-urls="$(operators "$i")" --console \
 		--listen-peer-urls="$(peer "$i")" --initial-advertise-peer-urls="$(peer "$i")" \
 		--initial-cluster="$(join "${initial[@]}")" --initial-cluster-token=local "$@" >"$log" 2>&1 &

@@ -105,7 +105,11 @@ func (t *TLS) check(ctx context.Context) {
 			problem = err.Error()
 		}
 		if problem != "" && problem != s.lastError {
-			t.logger.Error("cannot reload certificates, still using the old ones", "file", s.file, "error", problem)
+			if s.file == t.cfg.CRLFile {
+				t.logger.Error("cannot reload the revocation list, so new connections are refused", "file", s.file, "error", problem)
+			} else {
+				t.logger.Error("cannot reload certificates, still using the old ones", "file", s.file, "error", problem)
+			}
 		}
 		s.lastError = problem
 	}

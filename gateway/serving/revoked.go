@@ -30,7 +30,7 @@ func loadCRLFile(file string, onChange func()) (*crlFile, error) {
 	return f, f.load()
 }
 
-// load reads the file. On failure the previous content stays in use.
+// load reads the file. On failure it keeps the previous content.
 func (f *crlFile) load() error {
 	// Read under the lock, or a slow load could replace a newer list with an older one.
 	f.mu.Lock()
@@ -81,10 +81,13 @@ func parseCRLs(content []byte) (map[string]struct{}, error) {
 	return serials, nil
 }
 
-// check returns an error if one of the certificates is revoked.
+// check returns an error if one of the certificates is revoked. As in etcd, it also fails while the file cannot be loaded,
+// because that file may revoke them.
 func (f *crlFile) check(peerCerts []*x509.Certificate) error {
-	// Reread the file so that a revocation takes effect at once. TLS.Run logs any error.
-	_ = f.load()
+	// Reread the file so that a revocation takes effect at once.
+	if err := f.load(); err != nil {
+		return err
+	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, cert := range peerCerts {

@@ -283,16 +283,12 @@ func TestDialUsesReloadedCertificates(t *testing.T) {
 
 // If a file is broken, its old content stays in use, and each distinct error is logged once.
 func TestBrokenFiles(t *testing.T) {
-	s := newTLSServer(t, func(f folder, c *TLSConfig) {
-		c.CRLFile = f.path("revoked.crl")
-		f.write(t, "revoked.crl", newAuthority(t, "any").revoke(t))
-	})
+	s := newTLSServer(t, nil)
 	alice := s.ca.issue(t, "alice")
 	const complaint = "still using the old ones"
 	for i, broken := range []struct{ name, content string }{
 		{"server.crt", "nonsense"},
 		{"ca.crt", "nonsense"},
-		{"revoked.crl", "nonsense"},
 		{"ca.crt", ""},
 		{"ca.crt", "\ufeff" + string(newAuthority(t, "lost").pem()) + string(newAuthority(t, "taken").pem())},
 	} {
@@ -307,7 +303,7 @@ func TestBrokenFiles(t *testing.T) {
 	require.NoError(t, os.Remove(s.folder.path("server.key")))
 	s.check(t.Context())
 	require.NoError(t, s.handshake(t, alice))
-	require.Equal(t, 6, s.log.count(complaint))
+	require.Equal(t, 5, s.log.count(complaint))
 	require.Positive(t, s.log.count("byte order mark"))
 }
 
@@ -380,7 +376,7 @@ func TestClientsNeedACertificate(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// A revocation takes effect immediately, and stays in force if the file breaks. The file may be in PEM or DER.
+// A revocation takes effect immediately, and nobody is admitted while the file is broken. The file may be in PEM or DER.
 func TestRevoked(t *testing.T) {
 	s := newTLSServer(t, func(f folder, c *TLSConfig) {
 		c.CRLFile = f.path("revoked.crl")
@@ -394,6 +390,9 @@ func TestRevoked(t *testing.T) {
 	require.NoError(t, s.handshake(t, bob))
 	s.folder.write(t, "revoked.crl", nil)
 	require.Error(t, s.handshake(t, alice))
+	require.Error(t, s.handshake(t, bob))
+	s.check(t.Context())
+	require.Equal(t, 1, s.log.count("new connections are refused"))
 	list := pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: s.ca.revoke(t, bob)})
 	both := append(list, pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: s.ca.revoke(t)})...)
 	s.folder.write(t, "revoked.crl", both)
@@ -406,6 +405,7 @@ func TestRevoked(t *testing.T) {
 	s.folder.write(t, "revoked.crl", both[1:])
 	require.Error(t, s.handshake(t, bob), "a file whose first line is damaged is not loaded")
 	require.Equal(t, 2, s.log.count("reloaded certificates after their file changed"))
+	s.folder.write(t, "revoked.crl", both)
 	require.ErrorContains(t, s.admit([]*x509.Certificate{bob.Leaf}), `"bob" (serial number 67) was revoked`)
 	require.ErrorContains(t, s.admit(nil), "no certificate")
 }

@@ -18,6 +18,9 @@ import (
 const (
 	suiteA = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"
 	suiteB = "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"
+
+	// elsewhere is the caller whose certificate does not name the address from which it connects.
+	elsewhere = "at another address"
 )
 
 // A caller is a client with its credentials.
@@ -28,6 +31,8 @@ type caller struct {
 	suite uint16
 	// user is the user whose token the caller sends while users are enabled.
 	user string
+	// triesAll is set if the caller tries all routes. The others try the main ones, to save time.
+	triesAll bool
 }
 
 func (c caller) tlsConfig() *tls.Config {
@@ -70,20 +75,20 @@ func newPKI(t *testing.T) *pki {
 	revoked := issue(ca, "alice", "127.0.0.1", "alice.test")
 	nameless := issue(ca, "", "127.0.0.1", "alice.test")
 	p.callers = []caller{
-		{name: "anonymous"},
+		{name: "anonymous", triesAll: true},
 		{name: "anonymous with alice's token", user: "alice"},
 		{name: "anonymous with bob's token", user: "bob"},
 		{name: "root", cert: issue(ca, "root", "127.0.0.1", "root.test")},
-		{name: "alice", cert: alice},
+		{name: "alice", cert: alice, triesAll: true},
 		{name: "alice with suite A", cert: alice, suite: tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256},
 		{name: "alice with suite B", cert: alice, suite: tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384},
 		{name: "alice with bob's token", cert: alice, user: "bob"},
-		{name: "alice, revoked", cert: revoked},
+		{name: "alice, revoked", cert: revoked, triesAll: true},
 		{name: "alice of another authority", cert: issue(other, "alice", "127.0.0.1", "alice.test")},
 		{name: "bob", cert: issue(ca, "bob", "127.0.0.1", "bob.test")},
 		{name: "nameless", cert: nameless},
 		{name: "nameless with alice's token", cert: nameless, user: "alice"},
-		{name: "at another address", cert: issue(ca, "far", "192.0.2.1")},
+		{name: elsewhere, cert: issue(ca, "far", "192.0.2.1")},
 	}
 	p.revoke(t, revoked)
 	return p

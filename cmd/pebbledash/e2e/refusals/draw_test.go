@@ -164,7 +164,8 @@ func (d *draw) drawTLS(prefix, longPrefix string, files *pki) {
 	if prefix != "" && d.rarely() {
 		d.set("peer-skip-client-san-verification", "true")
 	}
-	if !d.usually() {
+	// etcd's JSON API fails whenever clients have allowed names.
+	if !d.usually() || (d.takesAll && prefix == "") {
 		return
 	}
 	// etcd has --client-cert-allowed-cn only in its file.

@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
-var numDraws = flag.Int("draws", 8, "number of random configurations")
+var numDraws = flag.Int("draws", 6, "number of random configurations")
 
 // A phase is a state of the running programs.
 type phase string
@@ -56,9 +56,9 @@ func TestBesideEtcd(t *testing.T) {
 		files := newPKI(t)
 		c := &comparison{t: t, files: files, draw: newDraw(seed, takesAll, files), tally: all}
 		t.Cleanup(func() {
-			if t.Failed() || testing.Verbose() {
+			if t.Failed() {
 				t.Logf("listeners: %v\nsettings: %v, in a file: %v", c.draw.listeners, c.draw.settings, c.draw.usesFile)
-				t.Logf("to repeat: PEBBLEDASH_SEED=%d go test ./cmd/pebbledash/e2e/refusals -draws 1", seed)
+				t.Logf("to repeat: PEBBLEDASH_SEED=%d go test ./cmd/pebbledash/e2e/refusals -draws 1 -run %s", seed, t.Name())
 			}
 		})
 		c.run(ours, etcd)
@@ -127,7 +127,7 @@ func (c *comparison) cells(ph phase, routes []route) (all []cell) {
 				continue
 			}
 			for _, r := range routes {
-				if (r == viaPeers) == (l.role == peers) {
+				if (r == viaPeers) == (l.role == peers) && (who.triesAll || r == viaMetrics || slices.Contains(keyRoutes, r)) {
 					all = append(all, cell{who, l, r})
 				}
 			}
@@ -181,6 +181,7 @@ func (c *comparison) isAdmittedElsewhere(at cell, etcdErr error) bool {
 	case at.route.isJSON() && errors.Is(etcdErr, statusError(http.StatusServiceUnavailable)):
 		at.route = viaGRPC // etcd has admitted the caller, and then refused its own certificate.
 	case at.listener.role == metrics && (at.route == viaVars || at.route == viaProfiles):
+	case at.listener.role == metrics && at.caller.name == elsewhere: // etcd checks a client's address only at a metrics URL.
 	default:
 		return false
 	}

@@ -169,8 +169,8 @@ var (
 	}
 )
 
-// newDefaults holds the flag defaults that differ from those of earlier releases. These changes affect only memory use.
-var newDefaults = map[string]string{"memtable-mib": "16"}
+// newDefaults holds the flag defaults that differ from those of earlier releases. The changelog gives the reasons.
+var newDefaults = map[string]string{"cors": "", "memtable-mib": "16"}
 
 // TestCommands checks that the current version still has all commands and flags of each release.
 func TestCommands(t *testing.T) { eachRelease(t, testCommands) }

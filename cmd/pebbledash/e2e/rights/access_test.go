@@ -133,32 +133,47 @@ func TestPasswordOutlivesItsToken(t *testing.T) {
 	}
 }
 
-// Some shipped configurations have no TLS. They must refuse requests from web pages, even if a page uses DNS rebinding.
-func TestShippedConfigsRefuseCrossOriginRequests(t *testing.T) {
+// By default no listener serves a web page, even one that uses DNS rebinding. Other programs may use any host name.
+func TestWebPagesAreRefusedByDefault(t *testing.T) {
 	t.Parallel()
-	for _, file := range []string{"Makefile", "manifests/packages/files/pebbledash.env"} {
-		text, err := os.ReadFile("../../../../" + file)
+	const browser = "Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"
+	m := start(t, nil, server.Config{})
+	expect := func(want int, method, url string, header ...string) {
+		t.Helper()
+		resp, err := send(t.Context(), nil, method, url, header...)
 		require.NoError(t, err)
-		m := start(t, nil, server.Config{
-			Args: regexp.MustCompile(`--(cors|host-whitelist)=\S+`).FindAllString(string(text), -1),
-			Env:  regexp.MustCompile(`(?m)^ETCD_(CORS|HOST_WHITELIST)=.*`).FindAllString(string(text), -1),
-		})
-		for want, header := range map[int][]string{
-			http.StatusOK:                 nil,
-			http.StatusForbidden:          {"Origin", "http://pages.example"},
-			http.StatusMisdirectedRequest: {"Origin", "http://pages.example", "Host", "pages.example"},
-		} {
-			for method, url := range map[string]string{
-				http.MethodPost: m.Endpoint() + "/v3/maintenance/status", http.MethodGet: m.plain + apiPath + "storedresources",
-			} {
-				resp, err := send(t.Context(), nil, method, url, header...)
-				require.NoError(t, err)
-				require.NoError(t, resp.Body.Close())
-				assert.Equal(t, want, resp.StatusCode, "%s: %s %q", file, url, header)
-				assert.Empty(t, resp.Header.Get("Access-Control-Allow-Origin"))
-			}
-		}
+		require.NoError(t, resp.Body.Close())
+		assert.Equal(t, want, resp.StatusCode, "%s %s %q", method, url, header)
+		assert.Empty(t, resp.Header.Get("Access-Control-Allow-Origin"))
 	}
+	for url, method := range map[string]string{
+		m.Endpoint() + "/v3/maintenance/status": http.MethodPost, m.Endpoint() + "/metrics": http.MethodGet,
+		m.metrics + "/flagz": http.MethodGet, m.plain + apiPath + "storedresources": http.MethodGet,
+	} {
+		expect(http.StatusOK, method, url, "Host", "store.example")
+		expect(http.StatusOK, method, url, "User-Agent", browser)
+		expect(http.StatusForbidden, method, url, "Origin", "http://pages.example")
+		expect(http.StatusForbidden, http.MethodOptions, url, "Origin", "http://pages.example", "Access-Control-Request-Method", method)
+		expect(http.StatusMisdirectedRequest, method, url, "Origin", "http://pages.example", "Host", "pages.example")
+		expect(http.StatusMisdirectedRequest, method, url, "User-Agent", browser, "Host", "pages.example")
+	}
+	watch := strings.Replace(m.Endpoint(), "http", "ws", 1) + "/v3/watch"
+	for want, header := range map[int]http.Header{
+		http.StatusSwitchingProtocols: {"Host": {"store.example"}},
+		http.StatusForbidden:          {"Origin": {"http://pages.example"}},
+		http.StatusMisdirectedRequest: {"Origin": {"http://pages.example"}, "Host": {"pages.example"}, "User-Agent": {browser}},
+	} {
+		conn, resp, err := websocket.DefaultDialer.DialContext(t.Context(), watch, header)
+		if err == nil {
+			require.NoError(t, conn.Close())
+		}
+		require.NotNil(t, resp, err)
+		require.NoError(t, resp.Body.Close())
+		assert.Equal(t, want, resp.StatusCode, header)
+	}
+	// With users, a browser may reach the login by any name.
+	m.enableAuth(t)
+	expect(http.StatusUnauthorized, http.MethodGet, m.plain+apiPath+"storedresources", "User-Agent", browser, "Host", "store.example")
 }
 
 func TestWebSocketOrigin(t *testing.T) {
