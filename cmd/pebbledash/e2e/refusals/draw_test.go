@@ -53,6 +53,8 @@ type draw struct {
 	listeners []listener
 	settings  []setting
 	usesFile  bool
+	// usesGRPCGo selects Pebbledash's other transport.
+	usesGRPCGo bool
 	// isAmbiguous is set if etcd does not do what the flags seem to say. Pebbledash may then refuse to start.
 	isAmbiguous bool
 }
@@ -111,6 +113,7 @@ func newDraw(seed uint64, takesAll bool, files *pki) *draw {
 	if d.maybe() {
 		d.set("cors", otherOrigin, namedOrigin)
 	}
+	d.usesGRPCGo = d.rarely()
 	return d
 }
 
