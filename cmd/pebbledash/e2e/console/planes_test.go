@@ -66,6 +66,7 @@ func openProxy(t *testing.T, chromium, seen string, args ...string) *browser {
 	b := open(t, chromium, base)
 	b.do(chromedp.Navigate(link))
 	b.waitForText(seen)
+	b.base = strings.TrimSuffix(get(b, chromedp.Evaluate[string](`location.href`)), "/console/")
 	b.discardErrors("403")
 	b.discardErrors("favicon")
 	return b

@@ -46,6 +46,14 @@ func TestConsoleCommandServesOneBrowser(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, resp.Body.Close())
 	cookie, _, _ := strings.Cut(resp.Header.Get("Set-Cookie"), ";")
+	session := resp.Cookies()[0]
+	require.Equal(t, session.Path, resp.Header.Get("Location"))
+	require.NotContains(t, link, session.Path, "a program at another port could get the cookie if it knew its path")
+	want(http.StatusForbidden, home, "Cookie", cookie)
+	home = strings.TrimSuffix(home, "/console/") + session.Path
+	want(http.StatusForbidden, home)
+	require.NotContains(t, want(http.StatusOK, home, "Cookie", cookie), `"/console/`)
+	require.NotContains(t, want(http.StatusOK, home+"console.js", "Cookie", cookie), `"/console/`)
 	m.put(t, "k", "v") // The certificates of the tests are short-lived.
 	require.Contains(t, want(http.StatusOK, home, "Cookie", cookie), "The certificate of the client &#34;root&#34; expires in")
 	want(http.StatusForbidden, link)
