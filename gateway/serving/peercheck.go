@@ -85,9 +85,14 @@ func (t *TLS) verifyOwn(chain []*x509.Certificate, usage x509.ExtKeyUsage) error
 }
 
 // AdmitsClientsOf reports whether a client that other trusts can get through this side's handshake too. That is so if no
-// names are required, and the two CA files share an authority, or one has signed an authority of the other.
+// names are required, and the two share an authority.
 func (t *TLS) AdmitsClientsOf(other *TLS) bool {
-	if t.ca == nil || other.ca == nil || len(t.cfg.AllowedNames)+len(t.cfg.AllowedHosts) > 0 {
+	return len(t.cfg.AllowedNames)+len(t.cfg.AllowedHosts) == 0 && t.SharesAuthorityWith(other)
+}
+
+// SharesAuthorityWith reports whether the two CA files share an authority, or one has signed an authority of the other.
+func (t *TLS) SharesAuthorityWith(other *TLS) bool {
+	if t.ca == nil || other.ca == nil {
 		return false
 	}
 	for _, ours := range *t.ca.authorities.Load() {

@@ -116,6 +116,9 @@ func (t *TLS) check(ctx context.Context) {
 	if hasLoaded {
 		t.readValidity()
 		t.checkRenewal()
+		t.verdicts = nil
 	}
+	t.CloseRefused()
+	t.checkConnections()
 	t.logExpired()
 }

@@ -2,6 +2,7 @@ package serving
 
 import (
 	"context"
+	"crypto/sha256"
 	"crypto/tls"
 	"fmt"
 	"log/slog"
@@ -71,6 +72,10 @@ type TLS struct {
 	// sources lists the configured files.
 	sources []source
 	clients clientCerts
+	conns   connections
+	gate    gate
+	// verdicts caches the results of judge for the current files, by handshakeInfo.sum. Only Run's goroutine accesses it.
+	verdicts map[[sha256.Size]byte][]StaleConnection
 	// initialRefusals is the result of findRefusals at the start.
 	initialRefusals []string
 	// refusals is the result of Refusals.
@@ -184,16 +189,22 @@ func (t *TLS) Server() *tls.Config {
 	c := t.base()
 	c.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		c, err := t.controller.GetConfigForClient(hello)
-		if err != nil || t.ca == nil {
-			return c, err
+		if err != nil {
+			return nil, err
 		}
 		from := hello.Conn.RemoteAddr().String()
 		c.VerifyConnection = func(s tls.ConnectionState) error {
-			err := t.admitFrom(hello.Context(), s.PeerCertificates, from)
-			if err == nil {
-				t.clients.add(c, s.PeerCertificates[0], t.clock.Now())
+			if t.ca == nil {
+				t.track(hello.Conn, c, nil)
+				return nil
 			}
-			return err
+			if err := t.admitFrom(hello.Context(), s.PeerCertificates, from); err != nil {
+				return err
+			}
+			// Track first, so that a concurrent CloseRefused cannot miss a connection that the gate has just admitted.
+			t.track(hello.Conn, c, s.PeerCertificates)
+			t.clients.add(c, s.PeerCertificates[0], t.clock.Now())
+			return t.gate.admit(s.PeerCertificates)
 		}
 		return c, nil
 	}
@@ -214,6 +225,10 @@ func (t *TLS) ServerRequestingCert() *tls.Config {
 		}
 		c = c.Clone()
 		c.ClientAuth = tls.RequestClientCert
+		c.VerifyConnection = func(tls.ConnectionState) error {
+			t.track(hello.Conn, c, nil) // Verify checks the client's certificate anew for each request.
+			return nil
+		}
 		return c, nil
 	}
 	return c
@@ -235,6 +250,12 @@ func (t *TLS) ClientConfig() *tls.Config {
 			return &pair, err
 		}
 	}
-	c.VerifyConnection = func(s tls.ConnectionState) error { return t.admit(s.PeerCertificates) }
+	c.VerifyConnection = func(s tls.ConnectionState) error {
+		err := t.admit(s.PeerCertificates)
+		if err == nil && len(s.VerifiedChains) > 0 {
+			t.gate.noteServer(s.PeerCertificates[0].Subject.CommonName)
+		}
+		return err
+	}
 	return c
 }

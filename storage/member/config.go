@@ -81,6 +81,9 @@ type Config struct {
 	PeerListeners []net.Listener
 	// PeerTLS returns the configuration for a connection to another member.
 	PeerTLS func() *tls.Config
+	// BeforeServing, if set, is called once the member has opened its data, and before it serves other members. It may call
+	// [Member.Records], also later.
+	BeforeServing func(*Member)
 	// PeerTLSOnly reports whether all PeerListeners use TLS.
 	PeerTLSOnly bool
 	// PeerLocalAddr is the source address of connections to other members. If it is zero, the system chooses one.

@@ -145,6 +145,9 @@ func (m *Member) start(ctx context.Context, facts *datadir.Facts) error {
 		return err
 	}
 	m.register(m.cfg.Registerer)
+	if m.cfg.BeforeServing != nil {
+		m.cfg.BeforeServing(m)
+	}
 	m.startWorkers()
 	return nil
 }

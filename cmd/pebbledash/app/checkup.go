@@ -25,7 +25,7 @@ func (s *memberServer) startCheckup(version string) {
 		},
 		QuotaBytes: cmp.Or(env.Config.QuotaBytes, gateway.DefaultQuotaBytes), GroupQuotaBytes: env.Config.GroupQuotaBytes,
 		MoreFindings: func() []checkup.Finding {
-			return slices.Concat(s.directoryFindings(), s.planeFindings(), s.clientCertFindings(), s.peerFindings(), s.mirrorFindings())
+			return slices.Concat(s.directoryFindings(), s.planeFindings(), s.clientCertFindings(), s.securityFindings(), s.mirrorFindings())
 		},
 		Version: version, Gatherer: env.Registry, Logger: env.Logger, Clock: env.Clock,
 	})

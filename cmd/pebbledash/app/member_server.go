@@ -254,6 +254,7 @@ func (s *memberServer) memberConfig(ver string) member.Config {
 		WrapReader:              s.hub.CachingReader,
 		RecordsChanged:          s.recordsChanged,
 		ProgressWanted:          s.progressWanted,
+		BeforeServing:           s.guardPeerPort,
 		Report:                  s.checkupReport,
 		Fatal:                   func(err error) { s.failed <- err },
 	}
@@ -327,6 +328,9 @@ func (s *memberServer) recordsChanged(table string) {
 		if table == auth.Table && !s.hasWarnedOfPeerPort.Load() {
 			s.warnOfPeerPort()
 		}
+	}
+	if table == auth.Table && s.env.certs != nil {
+		s.env.certs.members.CloseRefused()
 	}
 }
 

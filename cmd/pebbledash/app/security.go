@@ -2,6 +2,7 @@ package app
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"net"
 	"net/url"
@@ -10,7 +11,10 @@ import (
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 	"github.com/pebbledash/pebbledash/gateway/operators/checkup"
+	"github.com/pebbledash/pebbledash/gateway/serving"
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/auth"
+	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // keyCheckInterval is how often the files of the tokens' keys are read. It equals the interval for certificates.
@@ -39,7 +43,48 @@ func reloadTokenKeys(ctx context.Context, reload func() (bool, error), clk clock
 	}
 }
 
-// openPeerPortFinding returns a finding if a client can use the peer port, which knows no users.
+// guardPeerPort makes the peer port refuse the certificates of users without the role root. That covers call-backs and
+// relays too, which only admitted connections can ask for.
+func (s *memberServer) guardPeerPort(m *member.Member) {
+	if s.env.certs == nil {
+		return
+	}
+	s.env.certs.members.SetGate(func(commonName string) error {
+		users, err := s.appliedUsers(m)
+		switch {
+		case err == nil && !isRestricted(users, commonName):
+			return nil
+		case slices.Contains(s.env.certs.members.PeerNames(), commonName):
+			return nil // Otherwise a new user could split the cluster, which could then not even delete that user.
+		case err != nil:
+			return fmt.Errorf("cannot read the users: %w", err)
+		}
+		return fmt.Errorf("the certificate names the user %q, who lacks the role root; if it is a member's, "+
+			"list the common names of all members in --peer-cert-allowed-cn", commonName)
+	})
+}
+
+// appliedUsers returns the users that the member has applied. It works before the gateway exists.
+func (s *memberServer) appliedUsers(m *member.Member) (*auth.State, error) {
+	version, rows, err := m.Records(auth.Table)
+	if err != nil {
+		return nil, err
+	}
+	if g := s.atomicGateway.Load(); g != nil {
+		if cached := g.Users.Current(); cached.Version() == version && !cached.DeniesAll() {
+			return cached, nil
+		}
+	}
+	return auth.Load(version, rows)
+}
+
+// isRestricted reports whether users are enabled, and name is a user without the role root.
+func isRestricted(users *auth.State, name string) bool {
+	u, err := users.User(name)
+	return users.Enabled() && err == nil && !u.IsRoot()
+}
+
+// openPeerPortFinding returns a finding if the configuration lets somebody who is no member use the peer port.
 func openPeerPortFinding(c *options.CompletedConfig, certs *certificates) (_ checkup.Finding, isOpen bool) {
 	needsNoCertificate := func(u url.URL) bool {
 		network, _ := options.Address(u)
@@ -53,7 +98,7 @@ func openPeerPortFinding(c *options.CompletedConfig, certs *certificates) (_ che
 		f.Advice = "Everybody who reaches that port can read and write all keys. Use https in --listen-peer-urls, and set " +
 			"--peer-trusted-ca-file."
 	case slices.ContainsFunc(c.ListenPeerURLs, options.Secure) && certs.members.AdmitsClientsOf(certs.clients):
-		f.Summary = "Users are enabled, but a client's certificate also opens the peer port."
+		f.Summary = "Users are enabled, but a client's certificate also opens the peer port if it names no user, or a deleted one."
 		f.Advice = "Clients and members share an authority, and the peer port gives access to all keys. Set --peer-cert-allowed-cn " +
 			"or --peer-cert-allowed-hostname, or give the members an authority of their own."
 	}
@@ -67,8 +112,25 @@ func (s *memberServer) peerPortFinding() (_ checkup.Finding, isOpen bool) {
 	if s.env.certs == nil {
 		return checkup.Finding{}, false
 	}
-	f, isOpen := openPeerPortFinding(s.env.Config, s.env.certs)
-	return f, isOpen && s.atomicGateway.Load().Users.Current().Enabled()
+	certs := s.env.certs
+	f, isOpen := openPeerPortFinding(s.env.Config, certs)
+	if !isOpen && !certs.members.SharesAuthorityWith(certs.clients) {
+		return f, false
+	}
+	users := s.atomicGateway.Load().Users.Current()
+	if isOpen {
+		return f, users.Enabled()
+	}
+	names := certs.members.PeerNames()
+	i := slices.IndexFunc(names, func(name string) bool { return isRestricted(users, name) })
+	if i < 0 {
+		return checkup.Finding{}, false
+	}
+	return checkup.Finding{
+		Level: checkup.Warn, AdminOnly: true,
+		Summary: fmt.Sprintf("The user %q has the common name of a member, so its certificate may open the peer port.", names[i]),
+		Advice:  "The peer port gives access to all keys. Give the user another name, or give the members an authority of their own.",
+	}, true
 }
 
 // warnOfPeerPort logs the peerPortFinding once. It is called at the start, and after each change of the users.
@@ -78,8 +140,8 @@ func (s *memberServer) warnOfPeerPort() {
 	}
 }
 
-// peerFindings returns the problems of the peer port and its certificates.
-func (s *memberServer) peerFindings() (all []checkup.Finding) {
+// securityFindings returns the problems of the peer port, of its certificates, and of open connections.
+func (s *memberServer) securityFindings() (all []checkup.Finding) {
 	if f, isOpen := s.peerPortFinding(); isOpen {
 		all = append(all, f)
 	}
@@ -92,6 +154,25 @@ func (s *memberServer) peerFindings() (all []checkup.Finding) {
 			Summary: "Other members will refuse this member's certificate " + reason + ".",
 			Advice:  "Only the connections from before its renewal still work. Replace it before any member restarts.",
 		})
+	}
+	return slices.Concat(all, staleFindings("member", s.env.certs.members), staleFindings("client", s.env.certs.clients))
+}
+
+// staleFindings reports the first few open connections that could not be made again.
+func staleFindings(kind string, side *serving.TLS) (all []checkup.Finding) {
+	const few = 3
+	stale := side.StaleConnections()
+	for _, c := range stale[:min(few, len(stale))] {
+		f := checkup.Finding{
+			Level: checkup.Warn, AdminOnly: true,
+			Summary: fmt.Sprintf("The %s %q is connected, but might not be able to connect again: %s.", kind, c.Client, c.Reason),
+			Advice: "Give it the new certificate and authorities, and restart it before this member restarts. " +
+				"kube-apiserver reads --etcd-cafile only when it starts.",
+		}
+		if len(stale) > few {
+			f.Advice += fmt.Sprintf(" There are %d such findings in all.", len(stale))
+		}
+		all = append(all, f)
 	}
 	return all
 }

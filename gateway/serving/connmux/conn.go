@@ -85,6 +85,9 @@ type peekedConn struct {
 	peeked []byte
 }
 
+// NetConn returns the underlying connection. gateway/serving uses it to tell whether the connection is still open.
+func (c *peekedConn) NetConn() net.Conn { return c.Conn }
+
 func (c *peekedConn) Read(b []byte) (int, error) {
 	if len(c.peeked) > 0 {
 		n := copy(b, c.peeked)
