@@ -37,7 +37,7 @@ func (p Period) CheckEnds() error {
 	for _, g := range p.Head.GetGaps() {
 		if isInGap(g, p.Head.From, p.FromMillis) || isInGap(g, p.Head.To, p.ToMillis) {
 			return fmt.Errorf("that moment is in a gap of the history, because the source compacted its changes before they "+
-				"were copied; the nearest usable moments are %s", p.ends(g))
+				"were copied, or the member's disk was nearly full; the nearest usable moments are %s", p.ends(g))
 		}
 	}
 	return nil

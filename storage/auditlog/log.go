@@ -47,8 +47,11 @@ const (
 	maxQueuedBytes = 16 << 20
 	// maxEntryBytes is the target size of a batch of audit events that other members copy.
 	maxEntryBytes = 512 << 10
-	// minFreeBytes is the free disk space below which the log stops writing.
-	minFreeBytes = 512 << 20
+	// With less free disk space than lowFreeBytes, the log adds at most spareBytes. So a short lack of space loses no events.
+	lowFreeBytes = 512 << 20
+	spareBytes   = 16 << 20
+	// minFreeBytes is the free disk space below which the log adds nothing.
+	minFreeBytes = 80 << 20
 	// maxFound is the maximum number of requests that one call of Find returns.
 	maxFound = 512
 	// maxDecoded limits the requests that one call of Find decodes, including those that do not match.
@@ -61,7 +64,7 @@ var (
 
 	errClosed    = errors.New("auditlog: closed")
 	errQueueFull = errors.New("auditlog: audit events arrive faster than they can be written to disk")
-	errNoSpace   = fmt.Errorf("auditlog: less than %d MiB are left on the disk", minFreeBytes>>20)
+	errNoSpace   = fmt.Errorf("auditlog: less than %d MiB are left on the disk", lowFreeBytes>>20)
 )
 
 // Log is an open audit log.
@@ -76,6 +79,8 @@ type Log struct {
 	warnThrottle throttle.Throttle
 	// bytesSinceTrim counts the bytes written since the last trim.
 	bytesSinceTrim atomic.Int64
+	// usedSpareBytes counts the bytes written since the disk last had lowFreeBytes.
+	usedSpareBytes atomic.Int64
 	// floor is a Unix time in minutes. Requests that ended before that time may have been deleted to keep the log
 	// within Config.MaxBytes.
 	floor atomic.Int64
@@ -93,18 +98,23 @@ type Log struct {
 	queuedBytes int
 }
 
-// Open opens or creates a log, and starts its work in the background. It replaces a damaged log with an
-// empty one.
+// DamagedSuffix is appended to the name of a damaged log's directory when [Open] moves it aside.
+const DamagedSuffix = ".damaged"
+
+// Open opens or creates a log, and starts its work in the background. It renames a damaged log, and starts an empty one.
 func Open(cfg Config) (*Log, error) {
 	l, err := engine.RetryIfBroken(cfg.Logger, cfg.Dir, func() (*Log, error) { return open(cfg) })
 	if engine.IsBroken(err) {
-		cfg.Logger.Error("this member's audit log is damaged; deleting it and starting a new one", "dir", cfg.Dir, "error", err)
-		if errors.Is(err, engine.ErrStillOpen) {
-			return nil, errors.Join(err, cfg.FS.RemoveAll(cfg.Dir))
+		aside := cfg.Dir + DamagedSuffix
+		cfg.Logger.Error("this member's audit log is damaged; moving it aside and starting a new one", "dir", cfg.Dir, "aside", aside, "error", err)
+		moveErr := cfg.FS.RemoveAll(aside)
+		if moveErr == nil {
+			moveErr = cfg.FS.Rename(cfg.Dir, aside)
 		}
-		if err = cfg.FS.RemoveAll(cfg.Dir); err == nil {
-			l, err = open(cfg)
+		if moveErr != nil || errors.Is(err, engine.ErrStillOpen) {
+			return nil, errors.Join(err, moveErr)
 		}
+		l, err = open(cfg)
 	}
 	if err != nil {
 		return nil, err
@@ -246,15 +256,15 @@ func (l *Log) writeQueue() {
 // pair for bookkeeping, for example to record how far they have copied another member's log.
 func (l *Log) commit(rows []row, key, value []byte) error {
 	err := l.do(func() error {
-		if freeBytes, _, known, err := engine.SpaceLeft(l.cfg.FS, l.cfg.Dir); err == nil && known && freeBytes < minFreeBytes {
-			return errNoSpace
-		}
 		batch := l.db.NewBatch()
 		defer func() { _ = batch.Close() }()
 		for _, r := range append(slices.Clip(rows), row{key: key, value: value}) {
 			if err := batch.Set(r.key, r.value, nil); err != nil {
 				return err
 			}
+		}
+		if err := l.checkSpace(int64(batch.Len())); err != nil {
+			return err
 		}
 		l.bytesSinceTrim.Add(int64(batch.Len()))
 		return batch.Commit(engine.Sync)
@@ -263,6 +273,17 @@ func (l *Log) commit(rows []row, key, value []byte) error {
 		l.cfg.Metrics.stored.Add(float64(len(rows)))
 	}
 	return err
+}
+
+// checkSpace returns an error if the disk is too full for a write of the given size.
+func (l *Log) checkSpace(bytes int64) error {
+	left, _, known, err := engine.SpaceLeft(l.cfg.FS, l.cfg.Dir)
+	if hasSpace := err != nil || !known || left >= lowFreeBytes; hasSpace {
+		l.usedSpareBytes.Store(0)
+	} else if left < minFreeBytes || l.usedSpareBytes.Add(bytes) > spareBytes {
+		return errNoSpace
+	}
+	return nil
 }
 
 // Find returns the requests for key that were running at any time in the interval [from, to]. If the log no longer

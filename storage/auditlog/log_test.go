@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
@@ -278,6 +279,7 @@ func checkReplaced(t *testing.T, damage func(path string) error) {
 	require.NoError(t, err)
 	require.Empty(t, usersAt(t, l, pod, now.Now()))
 	require.NoError(t, l.Close())
+	require.DirExists(t, cfg.Dir+DamagedSuffix)
 }
 
 func FuzzDecodeAnswer(f *testing.F) {
@@ -352,4 +354,36 @@ func TestTransientDamage(t *testing.T) {
 	require.True(t, failed.Load())
 	require.Equal(t, []string{"alice"}, usersAt(t, l, pod, now.Now()))
 	require.NoError(t, l.Close())
+}
+
+// smallDisk is a file system with a fixed number of free bytes.
+type smallDisk struct {
+	engine.FS
+	left atomic.Uint64
+}
+
+func (d *smallDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
+	return vfs.DiskUsage{AvailBytes: d.left.Load(), TotalBytes: 1 << 40}, nil
+}
+
+func TestLackOfSpace(t *testing.T) {
+	cfg, now := testConfig()
+	disk := &smallDisk{FS: cfg.FS}
+	cfg.FS = disk
+	l := openIdle(t, cfg)
+	add := func(user string, left uint64) {
+		disk.left.Store(left)
+		l.Add(request(pod, user, now.Now(), 0))
+		l.writeQueue()
+		l.tryTrim(t.Context())
+	}
+	add("before", 1<<30)
+	add("short", 400<<20)
+	l.usedSpareBytes.Store(spareBytes)
+	add("long", 400<<20)
+	add("after", 1<<30)
+	add("again", 400<<20)
+	add("full", 70<<20)
+	require.ElementsMatch(t, []string{"before", "short", "after", "again"}, usersAt(t, l, pod, now.Now()))
+	require.InDelta(t, 2, testutil.ToFloat64(cfg.Metrics.dropped), 0)
 }

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
@@ -103,4 +104,59 @@ func (st *Store) Covered(g mvcc.GroupID) []Interval {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	return st.covered[g]
+}
+
+// sealedGroup returns the ID under which the sealed intervals of group g are stored. No real group has such an ID, so older
+// releases ignore them. It is part of the file format, and should not be changed.
+//
+// While disk space is short, the history gets only the tombstones, and the versions that were current when the lack began. The
+// revisions of that time form a sealed interval. Its own moments are lost, but all earlier ones stay exact.
+func sealedGroup(g mvcc.GroupID) mvcc.GroupID { return g | 1<<15 }
+
+// reaching returns the interval that contains rev.
+func reaching(all []Interval, rev int64) (Interval, bool) {
+	i := slices.IndexFunc(all, func(i Interval) bool { return i.From < rev && rev <= i.To })
+	if i < 0 {
+		return Interval{}, false
+	}
+	return all[i], true
+}
+
+// Reach describes how far back a group's history is exact.
+type Reach struct {
+	// From is the first exact revision, and Since is its approximate time, if known.
+	From  int64
+	Since time.Time
+	// Gaps lists the later intervals that a lack of disk space has cost, newest first. Their bounds are exact revisions.
+	Gaps []Interval
+	// HasOlder is set if the history also holds versions from before an earlier loss.
+	HasOlder bool
+}
+
+// Reach returns how far back the history of group g is exact, given that the state is exact from revision rev on.
+func (st *Store) Reach(g mvcc.GroupID, rev int64) Reach {
+	st.mu.Lock()
+	covered := st.covered[g]
+	sealed := st.covered[sealedGroup(g)]
+	st.mu.Unlock()
+	r := Reach{From: rev}
+	if n := len(covered); n > 0 && covered[n-1].To >= rev {
+		r = Reach{From: covered[n-1].From, Since: covered[n-1].Since}
+	}
+	for {
+		gap, ok := reaching(sealed, r.From)
+		if !ok {
+			break
+		}
+		r.Gaps = append(r.Gaps, Interval{From: gap.From, To: r.From})
+		r.From = gap.From
+		r.Since = gap.Since
+		if before, ok := reaching(covered, r.From); ok {
+			r.From = before.From
+			r.Since = before.Since
+		}
+	}
+	isOlder := func(i Interval) bool { return i.To < r.From }
+	r.HasOlder = slices.ContainsFunc(covered, isOlder) || slices.ContainsFunc(sealed, isOlder)
+	return r
 }

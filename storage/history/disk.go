@@ -62,19 +62,19 @@ func (st *Store) hasRows(lower, upper []byte) (bool, error) {
 	return found, errors.Join(it.Error(), it.Close())
 }
 
-var errNoSpace = fmt.Errorf("history: less than %d MiB of disk space is free", minFreeBytes>>20)
-
-// checkSpace returns an error if the disk is nearly full or the database has failed.
-func (st *Store) checkSpace() error {
-	if !st.hasSpace(0) {
-		return errors.Join(errNoSpace, st.Err())
+// checkSpace returns an error if less than the given disk space is free, or the database has failed.
+func (st *Store) checkSpace(bytes uint64) error {
+	if !st.hasFree(bytes) {
+		return errors.Join(fmt.Errorf("history: less than %d MiB of disk space is free", bytes>>20), st.Err())
 	}
 	return st.Err()
 }
 
-// hasSpace reports whether the given number of bytes fits on the disk, with a reserve of minFreeBytes left over. If the
-// free space is unknown, it assumes that there is enough.
-func (st *Store) hasSpace(bytes uint64) bool {
+// hasSpace reports whether the given number of bytes fits on the disk, with minFreeBytes left over.
+func (st *Store) hasSpace(bytes uint64) bool { return st.hasFree(minFreeBytes + bytes) }
+
+// hasFree reports whether the disk has that many free bytes. If the free space is unknown, it assumes that there is enough.
+func (st *Store) hasFree(bytes uint64) bool {
 	left, _, known, err := engine.SpaceLeft(st.cfg.FS, st.cfg.Dir)
-	return err != nil || !known || left >= minFreeBytes+bytes
+	return err != nil || !known || left >= bytes
 }

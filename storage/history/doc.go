@@ -17,6 +17,9 @@
 //	store.go       the Store: its configuration, opening and closing
 //	lock.go        the lock for writes to the disk
 //	limits.go      which keys are kept, and their age and size limits, by class
+//	stated.go      the limits that hold while no flag states others
+//	seentime.go    the time that counts towards a retention
+//	notes.go       the small files in which those two are stored
 //	slot.go        slots, their key ranges, and the list of the slots that hold versions
 //	row.go         the kinds of rows, iteration over one kind, and decoding of version rows
 //	keeper.go      the keeper, which receives versions from a group's scrubs
@@ -31,6 +34,7 @@
 //	purge.go       erasure of chosen values from all files
 //	usage.go       the size of each resource's history
 //	disk.go        the total size on disk, and checks of the free space
+//	rescue.go      the steps on a lack of disk space, and deletion that keeps the member running
 //	reserve.go     the space that is held back for a trim on a full disk, and that trim
 //	inspect.go     read-only opening, and verification of all rows
 //
@@ -46,6 +50,7 @@
 //
 //	key                                     value
 //	'c' group (2)  from (8)                 an interval of revisions with a complete history (coverage.go)
+//	'c' 0x8000+group (2)  from (8)          an interval that was only sealed, for lack of disk space
 //	'd' class                               the time up to which the class was trimmed, in Unix milliseconds (8)
 //	'd' prefix of keys                      the same, for the keys of one control plane
 //	'j' group (2)  from (8)                 obsolete
@@ -67,6 +72,8 @@
 //     it twice.
 //  4. Writing, trimming or joining tables can delay a scrub. This also delays a physical Compact request, which waits for
 //     the scrub. Reads and writes of etcd clients do not wait for the history.
+//  5. A version is deleted only by a limit, or to keep the member running. A missing flag, a stop and a jump of the
+//     clock delete nothing.
 //
 // A Store may be used concurrently. Each group has its own [mvcc.Keeper], which only that group's scrubs may use.
 // Several groups may scrub at once.

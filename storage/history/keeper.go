@@ -32,6 +32,10 @@ type keeper struct {
 	err error
 	// lastMissing is the highest revision that may be missing from the history.
 	lastMissing int64
+	// sealUntil is the revision up to which rounds only seal, because disk space was short. See [sealedGroup].
+	sealUntil int64
+	// newestKept is the revision of the newest put that this round copies. It is the maximum unless the round only seals.
+	newestKept int64
 	// slot is the ten-minute period under which the current batch of versions is stored.
 	slot slot
 	// minNextSlot is a lower bound for the next batch's slot, so that the batches stay in time order.
@@ -68,10 +72,21 @@ func (k *keeper) BeginRound(from, to int64) {
 	aborted, _ := k.closeParts()
 	st.discardRun(aborted)
 	*k = keeper{
-		history: st, group: k.group, store: k.store, from: from, to: to, covered: st.Covered(k.group), err: st.checkSpace(),
+		history: st, group: k.group, store: k.store, from: from, to: to, covered: st.Covered(k.group), err: st.checkSpace(minSealBytes),
 		// The history may have been disabled during earlier scrubs. So assume that it has gaps up to the last scrubbed
 		// revision.
 		lastMissing: max(k.lastMissing, k.store.Scrubbed()), nowSlot: slotOf(st.cfg.Clock.Now()),
+		sealUntil: k.sealUntil, newestKept: math.MaxInt64,
+	}
+	if st.mustSeal() {
+		// A round can end within a revision. So seal all that it might touch, even if space returns meanwhile.
+		k.sealUntil = max(k.sealUntil, to)
+	}
+	if from < k.sealUntil {
+		k.newestKept = max(from, k.lastMissing)
+		if earlier, ok := reaching(st.Covered(sealedGroup(k.group)), k.newestKept); ok {
+			k.newestKept = earlier.From
+		}
 	}
 }
 
@@ -83,7 +98,11 @@ const maxScrubBytes = 256 << 20
 func (k *keeper) MaxRoundBytes() int64 {
 	// The groups that scrub at the same time share the limit.
 	numScrubs := min(engine.BackgroundWorkers(), len(k.history.stores))
-	return min(k.history.MaxBytes()/4/int64(numScrubs), maxScrubBytes)
+	limit := min(k.history.MaxBytes()/4/int64(numScrubs), maxScrubBytes)
+	if !k.history.hasSpace(0) {
+		return min(limit, spareBytes/int64(numScrubs))
+	}
+	return limit
 }
 
 // momentsPerRead is the number of revision timestamps to read at once.
@@ -141,7 +160,7 @@ func (k *keeper) Part(i int) func(key []byte, rev mvcc.Revision, record []byte) 
 	}
 	p := k.parts[i]
 	return func(key []byte, rev mvcc.Revision, record []byte) {
-		if k.err == nil && p.err == nil {
+		if isTombstone := len(record) == 0; k.err == nil && p.err == nil && (rev.Main <= k.newestKept || isTombstone) {
 			p.err = p.writer.add(k.slot, key, rev, record)
 		}
 	}
@@ -161,11 +180,18 @@ func (k *keeper) EndRound(to int64) {
 			i.Since = m.Time
 		}
 	}
+	isSealing := k.from < k.sealUntil
 	if k.err == nil {
 		// Give the closure a copy of k's field, to avoid a data race. If the database fails, st.do returns at once and
 		// leaves the closure running.
 		g := k.group
+		if isSealing {
+			g = sealedGroup(g)
+		}
 		k.err = st.do(func() error { return st.ingestRun(g, i, written) })
+	}
+	if k.err == nil && isSealing {
+		st.noteSealed(k.group, k.newestKept, to)
 	}
 	if k.err == nil {
 		return
@@ -181,6 +207,15 @@ func (k *keeper) EndRound(to int64) {
 			"group", k.group, "above_revision", k.from, "up_to_revision", to, "error", k.err)
 	}
 	st.discardRun(written)
+}
+
+// noteSealed reports that a lack of disk space has cost the given revisions.
+func (st *Store) noteSealed(g mvcc.GroupID, from, to int64) {
+	st.FailedSaves.Add(1)
+	if skipped, ok := st.sealLogThrottle.Allow(st.cfg.Clock.Now()); ok {
+		st.cfg.Logger.Warn("too little disk space is free, so the history gets a gap; it keeps what it has",
+			"needed_bytes", minFreeBytes, "group", g, "above_revision", from, "up_to_revision", to, "suppressed", skipped)
+	}
 }
 
 var errNoTimes = errors.New("history: no revision has a timestamp yet")

@@ -36,12 +36,14 @@ func (st *Store) reserve() {
 	_ = file.Close()
 }
 
-// Shrink deletes the oldest ten-minute periods of a closed history until it fits its total size limit. Unlike [Store.Trim],
-// it works on a full disk, and needs neither the member's state nor its control planes.
+// Shrink deletes the oldest ten-minute periods of a closed history until it fits its total size limit, and calls
+// [Store.Rescue]. Unlike [Store.Trim], it works on a full disk, and needs neither the member's state nor
+// its control planes.
 func Shrink(ctx context.Context, cfg Config) error {
 	cfg.setDefaults()
 	closed := newStore(cfg)
-	if engine.DataBytes(cfg.FS, cfg.Dir) <= closed.MaxBytes() {
+	size := engine.DataBytes(cfg.FS, cfg.Dir)
+	if size <= closed.MaxBytes() && cfg.missingBytes(func() int64 { return size }) == 0 {
 		return nil
 	}
 	// Take the space back even after a failure. Otherwise the member would use it up, and the next attempt would have none.
@@ -51,7 +53,9 @@ func Shrink(ctx context.Context, cfg Config) error {
 	}
 	st, err := open(cfg)
 	if err == nil {
-		err = st.do(func() error { return st.shrink(ctx) })
+		if err = st.do(func() error { return st.shrink(ctx) }); err == nil {
+			err = st.Rescue(ctx)
+		}
 		err = errors.Join(err, st.Close())
 	}
 	if err != nil {

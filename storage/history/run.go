@@ -79,14 +79,14 @@ func (w *runWriter) next() (err error) {
 }
 
 // checkEvery is the number of bytes written between two checks of the free disk space.
-const checkEvery = 32 << 20
+const checkEvery = 4 << 20
 
 // add appends a version to the run. Versions must be added in order: by time slot, then by key, then from newest to
 // oldest revision.
 func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) error {
 	if w.unchecked += len(key) + len(record); w.unchecked >= checkEvery {
 		w.unchecked = 0
-		if err := w.history.checkSpace(); err != nil {
+		if err := w.history.checkSpace(minWriteBytes); err != nil {
 			return err
 		}
 	}

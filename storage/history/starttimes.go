@@ -191,13 +191,13 @@ func (st *Store) maybeWarnOfShortHistory(c class, name string, start time.Time) 
 // Since returns the start time of the given span's history. It returns the zero time if no old versions have been
 // deleted yet. ok is false if the history is turned off for some keys in span.
 func (st *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
-	now := st.cfg.Clock.Now()
+	seen := st.clock.read()
 	advanceSince := func(startTime time.Time, l Limits) {
 		if startTime.IsZero() {
 			return
 		}
 		// The history begins at the time up to which it was trimmed, or at the retention cutoff if that is later.
-		for _, t := range []time.Time{startTime, now.Add(-l.Retention)} {
+		for _, t := range []time.Time{startTime, seen.ago(l.Retention)} {
 			if t.After(since) {
 				since = t
 			}
@@ -236,7 +236,7 @@ func (st *Store) Horizon(key []byte) time.Time {
 	if !c.keeps() {
 		return MaxTime
 	}
-	horizon := st.cfg.Clock.Now().Add(-c.Retention)
+	horizon := st.Ago(c.Retention)
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	if startTime := st.startTimes[c.name]; startTime.After(horizon) {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/throttle"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -31,8 +32,15 @@ type Config struct {
 	// Resources overrides Limits for individual resources. It is keyed by the resource's path below Prefix
 	// (route.PathOf).
 	Resources map[string]Limits
-	Clock     clock.Clock
-	Logger    *slog.Logger
+	// InheritsRetention is set if the retentions in Limits and Resources are mere defaults. [Config.Inherit] then replaces them.
+	InheritsRetention bool
+	// InheritsMaxBytes is like InheritsRetention, for the size limits.
+	InheritsMaxBytes bool
+	// hasUnknownLimits is set if Inherit could not find the limits. Its substitutes are not recorded.
+	hasUnknownLimits bool
+
+	Clock  clock.Clock
+	Logger *slog.Logger
 	// Closed returns the member's closed revision. If this field is nil, all revisions count as closed.
 	Closed func() int64
 }
@@ -55,8 +63,6 @@ func (c *Config) setDefaults() {
 const (
 	cacheBytes    = 16 << 20
 	memTableBytes = 1 << 20
-	// minFreeBytes is the minimum free disk space, in bytes. If less is free, the history deletes its oldest versions.
-	minFreeBytes = 512 << 20
 )
 
 // Store is the history's database. It holds the key versions that compactions have freed.
@@ -66,6 +72,13 @@ type Store struct {
 	db      *engine.DB
 
 	breaker *engine.Breaker
+	clock   watchedClock
+	// clockSavedAt is when the file CLOCK was last written. It is zero if the Store does not write it, and guarded by trimMu.
+	clockSavedAt time.Time
+
+	// bytesBeforeLack is the value of Bytes when disk space became short, or -1.
+	bytesBeforeLack atomic.Int64
+	sealLogThrottle throttle.Throttle
 
 	// stores are the groups' MVCC stores.
 	stores []*mvcc.Store
@@ -125,11 +138,21 @@ var ErrFailed = errors.New("the history is unavailable until the member restarts
 // DamagedSuffix is appended to the name of a damaged history's directory when [Open] moves it aside.
 const DamagedSuffix = ".damaged"
 
+const (
+	// AuditName is the name of the audit log's directory. It is inside the history's directory, so the two are deleted together.
+	AuditName = "audit"
+	// AuditShare is the history's size limit divided by that of the audit log.
+	AuditShare = 4
+)
+
 // Open opens or creates a history. It renames a damaged history to <dir>.damaged and starts an empty one.
 func Open(cfg Config) (*Store, error) {
 	cfg.setDefaults()
 	st, err := openOrReplace(cfg)
 	if err == nil {
+		st.saveLimits()
+		st.loadClock()
+		st.saveClock()
 		st.maybeReserve()
 	}
 	return st, err
@@ -158,6 +181,7 @@ func newStore(cfg Config) *Store {
 	return &Store{
 		cfg: cfg, classes: newClasses(cmp.Or(cfg.Planes, route.NewPlanes(cfg.Prefix)), cfg.Limits, cfg.Resources),
 		startTimes: map[string]time.Time{}, planeStartTimes: map[string]time.Time{}, slotSizes: map[slot]*slotSizes{},
+		clock:         watchedClock{clock: cfg.Clock, last: seenTime{Now: cfg.Clock.Now()}},
 		manyNewTables: make(chan struct{}, 1), trimMu: newDiskLock(), writeMu: newDiskLock(),
 		breaker: engine.NewBreaker(func(err error) error {
 			cfg.Logger.Error("the history has failed; the member runs without a history until the next restart", "error", err)
@@ -219,6 +243,9 @@ func (st *Store) do(fn func() error) error { return st.breaker.Do(fn) }
 func (st *Store) Close() error {
 	if st.Err() != nil {
 		return nil // Closing a failed database could block forever.
+	}
+	if !st.clockSavedAt.IsZero() {
+		st.saveClock()
 	}
 	return st.do(st.db.Close)
 }

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"sync"
 	"time"
 )
 
@@ -14,11 +15,13 @@ import (
 // precision of revision times.
 const retentionMargin = time.Minute
 
-// Trim deletes expired versions. If a size limit is exceeded or the disk is nearly full, it also deletes unexpired
-// versions, oldest first.
+// Trim deletes expired versions. If a size limit is exceeded, it also deletes unexpired versions, oldest first.
 func (st *Store) Trim(ctx context.Context) error {
 	st.trimMu.Lock()
 	defer st.trimMu.Unlock()
+	if st.cfg.Clock.Now().Round(0).Sub(st.clockSavedAt).Abs() >= clockNoteInterval {
+		st.saveClock()
+	}
 	for skipCut := false; ; {
 		var c *cut
 		err := st.do(func() (err error) {
@@ -66,20 +69,20 @@ func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	if err != nil {
 		return nil, err
 	}
-	now := st.cfg.Clock.Now()
+	seen := st.clock.read()
 	// For each set of retention limits, find the oldest ten-minute period to keep.
 	firstKept := make([]slot, len(st.classes.all))
 	for i, c := range st.classes.all {
 		// Start with a cutoff that deletes all periods. It stays in effect if the history is turned off for these keys.
 		firstKept[i] = slots[len(slots)-1] + 1
 		if c.keeps() {
-			firstKept[i] = min(firstKept[i], slotOf(now.Add(-c.Retention-retentionMargin)))
+			firstKept[i] = min(firstKept[i], slotOf(seen.ago(c.Retention+retentionMargin)))
 		}
 	}
 	var next *cut
 	for i, c := range st.classes.all {
 		if i > 0 && c.keeps() && next == nil && int64(totalBytes) > c.MaxBytes {
-			if next, err = st.planClassTrim(slots, firstKept, i, c.MaxBytes); err != nil {
+			if next, err = st.planClassTrim(slots, firstKept, i, st.withSlack(c.MaxBytes)); err != nil {
 				return nil, err
 			}
 			if next != nil && skipCut {
@@ -93,6 +96,15 @@ func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 		return next, err
 	}
 	return st.trimToTotalLimit(ctx, slots, firstKept, skipCut)
+}
+
+// withSlack raises a size limit a little while the disk lacks the space for a [cut]. Otherwise a small excess would cost a
+// whole slot.
+func (st *Store) withSlack(maxBytes int64) int64 {
+	if st.hasSpace(0) {
+		return maxBytes
+	}
+	return maxBytes + min(maxBytes/4, math.MaxInt64-maxBytes)
 }
 
 // planClassTrim decides what to delete so that the history of one resource fits into maxBytes. The class argument is
@@ -187,21 +199,20 @@ func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, up
 	return err
 }
 
-// trimToTotalLimit deletes the oldest ten-minute periods until the history fits its total size limit and the disk has
-// enough free space. If it reaches a very large period, it may stop and return a [cut]: a plan for the caller to delete
+// trimToTotalLimit deletes the oldest ten-minute periods until the history fits its total size limit.
+// If it reaches a very large period, it may stop and return a [cut]: a plan for the caller to delete
 // only part of that period.
 func (st *Store) trimToTotalLimit(ctx context.Context, slots, firstKept []slot, skipCut bool) (*cut, error) {
-	maxBytes := st.MaxBytes()
+	maxBytes := st.withSlack(st.MaxBytes())
 	for _, s := range slots {
 		used, err := st.diskUsage()
 		if err != nil {
 			return nil, err
 		}
-		hasSpace := st.hasSpace(0)
-		if (int64(used) <= maxBytes && hasSpace) || used == 0 {
+		if int64(used) <= maxBytes {
 			return nil, nil
 		}
-		if hasSpace && !skipCut {
+		if st.hasSpace(0) && !skipCut {
 			if st.isShared() {
 				return &cut{slot: s, class: allClasses, targetBytes: cutTarget(maxBytes), isFair: true}, nil
 			}
@@ -228,10 +239,13 @@ func (st *Store) trimToTotalLimit(ctx context.Context, slots, firstKept []slot, 
 // trimInterval is how often Run looks for expired versions to delete.
 const trimInterval = time.Minute
 
-// Run deletes expired versions and joins small tables, until ctx is done.
+// Run deletes expired versions, joins small tables and calls Rescue, until ctx is done.
 func (st *Store) Run(ctx context.Context) {
 	ticker := st.cfg.Clock.NewTicker(trimInterval)
 	defer ticker.Stop()
+	var rescuer sync.WaitGroup
+	defer rescuer.Wait()
+	rescuer.Go(func() { st.runRescuer(ctx) })
 	for {
 		for !st.tryTrim(ctx) {
 			retryTimer := st.cfg.Clock.NewTimer(behindRetryDelay)

@@ -1,11 +1,14 @@
 package member
 
 import (
+	"cmp"
 	"context"
+	"path/filepath"
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/auditlog"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -15,6 +18,9 @@ import (
 func (m *Member) OpenAuditLog(metrics *auditlog.Metrics) (*auditlog.Log, error) {
 	return m.history.OpenAuditLog(metrics)
 }
+
+// HasAuditLog calls [retention.History.HasAuditLog].
+func (m *Member) HasAuditLog() bool { return m.history.HasAuditLog() }
 
 // RemoveAuditLog calls [retention.History.RemoveAuditLog].
 func (m *Member) RemoveAuditLog() error {
@@ -26,9 +32,11 @@ func (m *Member) EachReplacedSize(ctx context.Context, fn func(begin time.Time, 
 	return m.history.EachReplacedSize(ctx, fn)
 }
 
-// StoredPrefix returns the --etcd-prefix of a data directory's routes. It returns "" if there are no routes, or if they
-// cannot be read. [Open] reports the reason.
-func StoredPrefix(dir string) string { return StoredRoutes(dir).EtcdPrefix() }
+// StoredPrefix returns the --etcd-prefix of a data directory's routes, or else that of its history. It returns "" if neither
+// has one, or if they cannot be read. [Open] reports the reason.
+func StoredPrefix(dir string) string {
+	return cmp.Or(StoredRoutes(dir).EtcdPrefix(), string(history.StoredPrefix(filepath.Join(dir, datadir.HistoryName))))
+}
 
 // StoredRoutes returns a data directory's routes. The table is empty if there are none, or if they cannot be read.
 func StoredRoutes(dir string) *route.Table {

@@ -20,7 +20,7 @@ import (
 // chosen that prefix by itself. It also keeps stored routes that take the names in --resource-groups literally.
 func adoptStoredRoutes(c *options.CompletedConfig, logger *slog.Logger) (err error) {
 	stored := member.StoredRoutes(member.FilesDir(c.DataDir))
-	if prefix := stored.EtcdPrefix(); !c.HasPrefixFlag() && prefix != "" && prefix != c.EtcdPrefix {
+	if prefix := member.StoredPrefix(member.FilesDir(c.DataDir)); !c.HasPrefixFlag() && prefix != "" && prefix != c.EtcdPrefix {
 		logger.Info("using the data directory's prefix", "prefix", prefix)
 		c.EtcdPrefix = prefix
 		c.Routes, err = route.Parse(c.ResourceGroups, prefix)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io/fs"
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/auditlog"
@@ -12,15 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-const (
-	// auditName is the name of the audit log's directory. It is inside the history's directory, so the two are
-	// deleted together.
-	auditName = "audit"
-	// auditOutboxRetention is how long a member can be down and still fetch the audit events that it has missed.
-	auditOutboxRetention = time.Hour
-	// auditShare limits the audit log to a quarter of the history's size limit.
-	auditShare = 4
-)
+// auditOutboxRetention is how long a member can be down and still fetch the audit events that it has missed.
+const auditOutboxRetention = time.Hour
 
 var errNoAuditLog = errors.New("member: this member keeps no audit log")
 
@@ -33,7 +27,7 @@ func (kh *History) OpenAuditLog(metrics *auditlog.Metrics) (*auditlog.Log, error
 	}
 	log, err := auditlog.Open(auditlog.Config{
 		Dir: kh.AuditDir(), FS: kh.dir.FS(), Planes: cmp.Or(kh.cfg.Planes, route.NewPlanes(kh.cfg.Retention.Prefix)),
-		Horizon: h.Horizon, OutboxRetention: min(auditOutboxRetention, h.ShortestRetention()), MaxBytes: h.MaxBytes() / auditShare,
+		Horizon: h.Horizon, OutboxRetention: min(auditOutboxRetention, h.ShortestRetention()), MaxBytes: h.MaxBytes() / history.AuditShare,
 		Peers: func() (ids []uint64) {
 			for _, other := range kh.cfg.Members() {
 				if other.ID != kh.env.ID.MemberID && kh.network.IsConnected(other.ID) {
@@ -53,17 +47,28 @@ func (kh *History) OpenAuditLog(metrics *auditlog.Metrics) (*auditlog.Log, error
 	return log, err
 }
 
-// RemoveAuditLog deletes any audit log left by an earlier run. The log's events would otherwise stay forever, because
-// they expire only while the log is open.
+// HasAuditLog reports whether an earlier run may have left an audit log. Its events expire only while it is open.
+func (kh *History) HasAuditLog() bool {
+	_, err := kh.dir.FS().Stat(kh.AuditDir())
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// RemoveAuditLog deletes any audit log left by an earlier run.
 //
 // REQUIRES: OpenAuditLog has not been called.
 func (kh *History) RemoveAuditLog() error {
-	damaged := kh.dir.FS().PathJoin(kh.dir.HistoryDir()+history.DamagedSuffix, auditName)
-	return errors.Join(kh.dir.FS().RemoveAll(kh.AuditDir()), kh.dir.FS().RemoveAll(damaged))
+	damaged := kh.dir.FS().PathJoin(kh.dir.HistoryDir()+history.DamagedSuffix, history.AuditName)
+	return errors.Join(kh.dir.FS().RemoveAll(kh.AuditDir()), kh.dir.FS().RemoveAll(damaged), kh.removeDamagedAuditLog())
+}
+
+func (kh *History) removeDamagedAuditLog() error {
+	return kh.dir.FS().RemoveAll(kh.AuditDir() + auditlog.DamagedSuffix)
 }
 
 // AuditDir returns the audit log's directory.
-func (kh *History) AuditDir() string { return kh.dir.FS().PathJoin(kh.dir.HistoryDir(), auditName) }
+func (kh *History) AuditDir() string {
+	return kh.dir.FS().PathJoin(kh.dir.HistoryDir(), history.AuditName)
+}
 
 // ServeAudit returns this member's audit events after cursor, for another member to copy.
 func (kh *History) ServeAudit(cursor []byte) ([]byte, error) {

@@ -1,7 +1,9 @@
 package retention
 
 import (
+	"cmp"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/history"
@@ -16,40 +18,51 @@ type extent struct {
 	sinceRev int64
 	// sinceTime is the approximate time of sinceRev, or zero if unknown.
 	sinceTime time.Time
+	// lastGapEnd is the end of the last gap that a lack of disk space has left, or 0.
+	lastGapEnd int64
 	// slotTrims increases each time the history store deletes old versions.
 	slotTrims int64
 }
 
-// extentOf returns how far back this member's history reaches. The argument may be nil.
-func (kh *History) extentOf(a *history.Store) (e extent) {
+// extentOf returns how far back this member's history reaches, and the gaps that a lack of disk space has left in it. The
+// argument may be nil.
+func (kh *History) extentOf(a *history.Store) (e extent, gaps []Gap) {
 	if a != nil {
 		e.slotTrims = a.SlotTrims.Load()
 	}
 	for _, r := range kh.replicas.All {
-		if from, at, _ := completeFrom(a, r.GroupID, r.Store); from > e.sinceRev {
-			e.sinceRev = from
-			e.sinceTime = at
+		reach := reachOf(a, r.GroupID, r.Store)
+		if reach.From > e.sinceRev {
+			e.sinceRev = reach.From
+			e.sinceTime = reach.Since
+		}
+		for _, g := range reach.Gaps {
+			gaps = append(gaps, Gap{From: g.From, To: g.To})
+			e.lastGapEnd = max(e.lastGapEnd, g.To)
 		}
 	}
-	return e
+	return e, gaps
 }
 
-// completeFrom returns the revision after which this member has every change of group g, and that revision's time, if
-// known. afterGap is true if the history also covers older revisions, but a gap separates them from rev.
-//
-// historyStore may be nil.
-func completeFrom(
-	historyStore *history.Store, g mvcc.GroupID, store *mvcc.Store,
-) (rev int64, revTime time.Time, afterGap bool) {
-	rev = store.CompleteFrom()
+// reachOf returns how far back this member has the changes of group g. historyStore may be nil.
+func reachOf(historyStore *history.Store, g mvcc.GroupID, store *mvcc.Store) history.Reach {
 	if historyStore == nil {
-		return rev, revTime, false
+		return history.Reach{From: store.CompleteFrom()}
 	}
-	all := historyStore.Covered(g)
-	if n := len(all); n > 0 && all[n-1].To >= rev {
-		return all[n-1].From, all[n-1].Since, n > 1
+	return historyStore.Reach(g, store.CompleteFrom())
+}
+
+// joinGaps sorts gaps, and joins those that overlap.
+func joinGaps(all []Gap) (joined []Gap) {
+	slices.SortStableFunc(all, func(a, b Gap) int { return cmp.Compare(a.From, b.From) })
+	for _, g := range all {
+		if n := len(joined); n > 0 && g.From < joined[n-1].To {
+			joined[n-1].To = max(joined[n-1].To, g.To)
+		} else {
+			joined = append(joined, g)
+		}
 	}
-	return rev, revTime, len(all) > 0
+	return joined
 }
 
 // checkNotDropped returns ErrVersionsDropped if the member has deleted some of the requested versions during a read of
@@ -59,8 +72,12 @@ func (kh *History) checkNotDropped(oldExtent extent, span mvcc.Span, h *Versions
 	if h.From > 0 && len(h.NotKept) == 0 && len(kh.notKept(a, span, h.From)) > 0 {
 		return ErrVersionsDropped // The store was compacted past h.From during the read.
 	}
-	if h.From == 0 || kh.extentOf(a) == oldExtent {
+	e, _ := kh.extentOf(a)
+	if h.From == 0 || e == oldExtent {
 		return nil
+	}
+	if e.lastGapEnd > max(oldExtent.lastGapEnd, h.From) && h.To > oldExtent.lastGapEnd {
+		return ErrVersionsDropped // The header lacks a gap that has opened or grown meanwhile.
 	}
 	now := VersionsHead{Revision: h.Revision}
 	if err := kh.setSince(span, &now); err != nil {
@@ -82,12 +99,12 @@ func (kh *History) notKept(a *history.Store, span mvcc.Span, from int64) []strin
 	return a.NotKept(span)
 }
 
-// setSince finds the revision from which the history of span is complete, apart from the gaps of a migration. It stores
+// setSince finds the revision from which the history of span is complete, apart from its gaps. It stores
 // the result in h.Since and h.SinceTime, and the gaps in h.Gaps.
 func (kh *History) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	a := kh.usableStoreFor(span)
 	h.PartlyDisabled = a != kh.usableStore()
-	e := kh.extentOf(a)
+	e, ownGaps := kh.extentOf(a)
 	h.Since = e.sinceRev
 	h.SinceTime = e.sinceTime
 	base, gaps, err := kh.records.MirrorHistory()
@@ -96,6 +113,9 @@ func (kh *History) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	}
 	for _, g := range gaps {
 		h.Gaps = append(h.Gaps, Gap{From: g.From, To: g.To})
+	}
+	if len(ownGaps) > 0 {
+		h.Gaps = joinGaps(append(h.Gaps, ownGaps...))
 	}
 	if base > h.Since {
 		h.Since = base

@@ -28,6 +28,10 @@ type HistoryConfig struct {
 	Resources map[string]history.Limits
 	// Prefix is kube-apiserver's --etcd-prefix. Config.Planes, if set, takes its place.
 	Prefix route.Prefix
+	// InheritsRetention is set if the retentions are mere defaults. Those that the history was last opened with then hold.
+	InheritsRetention bool
+	// InheritsMaxBytes is like InheritsRetention, for the size limits.
+	InheritsMaxBytes bool
 }
 
 // Config configures a [History].
@@ -70,7 +74,7 @@ func Remove(dir *datadir.Dir) error {
 	return nil
 }
 
-// MakeRoom trims the history to its size limit if the disk is full, because the member might not get as far as [History.Run].
+// MakeRoom trims the history if the disk is full, because the member might not get as far as [History.Run].
 // Call it before a database is opened.
 func MakeRoom(ctx context.Context, env *node.Env, dir *datadir.Dir, c *HistoryConfig) {
 	left, _, known, _ := engine.SpaceLeft(dir.FS(), dir.HistoryDir()) // After an error, the space is unknown.
@@ -88,10 +92,14 @@ func MakeRoom(ctx context.Context, env *node.Env, dir *datadir.Dir, c *HistoryCo
 		"free_bytes", left, "history_bytes", after, "trimmed_bytes", max(before-after, 0))
 }
 
+// storeConfig returns the configuration of the history store, with the limits that it inherits.
 func (c *HistoryConfig) storeConfig(env *node.Env, dir *datadir.Dir) history.Config {
-	return history.Config{
+	cfg := history.Config{
 		Dir: dir.HistoryDir(), FS: dir.FS(), Prefix: c.Prefix, Limits: c.Limits, Resources: c.Resources, Clock: env.Clock, Logger: env.Logger,
+		InheritsRetention: c.InheritsRetention, InheritsMaxBytes: c.InheritsMaxBytes,
 	}
+	cfg.Inherit()
+	return cfg
 }
 
 // Open opens the history, if one is configured. If that fails, the History works as if it were turned off. The caller
@@ -114,6 +122,7 @@ func Open(
 
 func (kh *History) openStore() {
 	cfg := kh.cfg.Retention.storeConfig(kh.env, kh.dir)
+	kh.cfg.Retention = &HistoryConfig{Limits: cfg.Limits, Resources: cfg.Resources, Prefix: cfg.Prefix}
 	cfg.Planes = kh.cfg.Planes
 	cfg.Closed = kh.replicas.Line.Closed
 	a, err := history.Open(cfg)

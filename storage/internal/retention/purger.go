@@ -242,6 +242,9 @@ func (p *Purger) eraseInHistory(ctx context.Context, version int64, pending purg
 	if err := p.dir.FS().RemoveAll(p.dir.HistoryDir() + history.DamagedSuffix); err != nil {
 		return err
 	}
+	if err := p.history.removeDamagedAuditLog(); err != nil {
+		return err
+	}
 	store, err := p.historyToErase()
 	if store == nil {
 		return err

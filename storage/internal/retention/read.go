@@ -60,7 +60,7 @@ type VersionsHead struct {
 	PartlyDisabled bool
 	// NotKept names the resources whose history is disabled. It is set only if From is below the compacted revision.
 	NotKept []string
-	// Gaps lists the periods before Since that a migration has missed, oldest first. It does not depend on From and To.
+	// Gaps lists the periods before Since that the history lacks, oldest first. It does not depend on From and To.
 	Gaps []Gap
 	// Start is the revision from which the history is complete apart from Gaps. Without gaps, it equals Since.
 	Start int64
@@ -68,8 +68,8 @@ type VersionsHead struct {
 	StartTime time.Time
 }
 
-// A Gap is a period that a migration has missed, and has filled from a snapshot. Its changes are missing, or have a wrong
-// revision or time.
+// A Gap is a period that a migration has missed and has filled from a snapshot, or for which the history lacked disk space.
+// Its changes are missing, or have a wrong revision or time.
 type Gap struct {
 	// From and To are the complete revisions before and after the gap.
 	From, To int64
@@ -127,7 +127,7 @@ func (kh *History) Versions(ctx context.Context, r *VersionsRequest, begin func(
 	fullSpan := spans[0]
 	// measure finds out how far back the history reaches.
 	measure := func() error {
-		oldExtent = kh.extentOf(kh.usableStoreFor(fullSpan))
+		oldExtent, _ = kh.extentOf(kh.usableStoreFor(fullSpan))
 		if err := errors.Join(kh.setSince(fullSpan, &h), kh.noteUnknownTime(r.From.Time, &h)); err != nil {
 			return err
 		}
@@ -340,8 +340,8 @@ func (kh *History) mayLackTombstone(v *PastVersion, rev int64) bool {
 	}
 	// A deletion in a gap of the history leaves no tombstone.
 	g := kh.replicas.Space.Of(v.Key)
-	gapEnd, _, hasGap := completeFrom(kh.usableStore(), g, kh.replicas.Space.Store(g))
-	return hasGap && v.Rev.Main < gapEnd && gapEnd <= rev
+	reach := reachOf(kh.usableStore(), g, kh.replicas.Space.Store(g))
+	return reach.HasOlder && v.Rev.Main < reach.From && reach.From <= rev
 }
 
 // versionsOf reads the versions of the keys in span from r's store, and adds them to w.

@@ -17,7 +17,11 @@ func (kh *History) TimesHorizon() time.Time {
 			longest = max(longest, l.Retention)
 		}
 	}
-	return kh.env.Clock.Now().Add(-longest - 2*time.Hour)
+	longest += 2 * time.Hour
+	if kh.store != nil {
+		return kh.store.Ago(longest)
+	}
+	return kh.env.Clock.Now().Add(-longest)
 }
 
 // revisionAt converts a [Moment] to a revision. For the zero Moment it returns the fallback argument. The head argument

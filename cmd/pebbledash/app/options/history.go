@@ -23,6 +23,9 @@ type HistoryOptions struct {
 	Enabled   bool
 	Retention string
 	MaxBytes  string
+
+	// flags is the argument of AddFlags, or nil.
+	flags *pflag.FlagSet
 }
 
 const (
@@ -40,14 +43,16 @@ func newHistoryOptions() *HistoryOptions {
 
 // AddFlags adds the history flags to fs.
 func (o *HistoryOptions) AddFlags(fs *pflag.FlagSet) {
+	o.flags = fs
 	fs.BoolVar(&o.Enabled, "history", o.Enabled,
 		"Keep versions of keys after compactions, for \"pebbledash history\". With --history=false the member deletes its existing history.")
 	fs.StringVar(&o.Retention, "history-retention", o.Retention,
 		"How long to keep a version after it is replaced. Accepts per-resource overrides, as in "+
-			"24h,secrets#0,widgets.example.com#7d. A value of 0 keeps no old versions, and is the default for "+strings.Join(route.EphemeralResources(), ", ")+".")
+			"24h,secrets#0,widgets.example.com#7d. A value of 0 keeps no old versions, and is the default for "+strings.Join(route.EphemeralResources(), ", ")+". "+
+			"If the flag is not set, an existing history keeps its retention.")
 	fs.StringVar(&o.MaxBytes, "history-max-bytes", o.MaxBytes,
 		"Maximum size of the history on disk. Add resource#size to give a resource its own limit. Example: "+
-			"1Gi,pods#256Mi. The oldest versions are deleted first.")
+			"1Gi,pods#256Mi. The oldest versions are deleted first. If the flag is not set, an existing history keeps its limits.")
 }
 
 // Validate returns an error for each problem with the history flags.
@@ -138,6 +143,9 @@ func (o *HistoryOptions) config() (_ *member.HistoryConfig, warnings map[string]
 func (o *HistoryOptions) applyTo(c *CompletedConfig) {
 	if o.Enabled {
 		config, warnings, _ := o.config() // Validate has rejected invalid values.
+		isSet := func(flag string) bool { return o.flags != nil && o.flags.Changed(flag) }
+		config.InheritsRetention = o.Retention == defaultHistoryRetention && !isSet("history-retention")
+		config.InheritsMaxBytes = o.MaxBytes == strconv.Itoa(defaultHistoryBytes) && !isSet("history-max-bytes")
 		c.History = config
 		for _, flag := range slices.Sorted(maps.Keys(warnings)) {
 			c.warnOf(flag, warnings[flag])
