@@ -41,6 +41,7 @@
 //
 //	gatedfs.go  GatedFS, which asks before each change of a directory
 //	fs.go           the file system interface, free space, directory syncs, and file systems for tests
+//	ephemeralfs.go  the file system that encrypts temporary files with keys in memory
 //	tablefs.go      buffered writes to tables and blob files
 //	writeback.go    the portions in which those files reach the disk
 //	logfs.go        preallocation of write-ahead logs
