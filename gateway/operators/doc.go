@@ -19,6 +19,7 @@
 //	versions.go           get and list for versions of objects, and their errors
 //	query.go              the versions that a request selects: field selectors and continue token
 //	page.go               reading of one page of versions from the history
+//	withheld.go           the resources that a list leaves out for lack of rights
 //	objectref.go          conversion between a key and an object's resource, namespace and name
 //	versionauthorizer.go  permission checks for versions of objects
 //	planes.go             the kind ControlPlane, and the choice of a caller's control plane

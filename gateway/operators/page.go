@@ -59,11 +59,8 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		return nil, err
 	}
 	done, err := s.cfg.AcquireHistorySlot(ctx)
-	if errors.Is(err, rpctypes.ErrGRPCCorrupt) {
-		return nil, asStatus(err)
-	}
 	if err != nil {
-		return nil, apierrors.NewTooManyRequests("too many concurrent reads of the history", 1)
+		return nil, slotError(err)
 	}
 	defer done()
 	p := &page{versions: s, query: q, mayRead: may, describer: historyclient.Describer{Authors: s.cfg.Authors}}
@@ -107,6 +104,14 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		return nil, err
 	}
 	return &p.list, nil
+}
+
+// slotError converts an error of Config.AcquireHistorySlot to the status that the client gets.
+func slotError(err error) error {
+	if errors.Is(err, rpctypes.ErrGRPCCorrupt) {
+		return asStatus(err)
+	}
+	return apierrors.NewTooManyRequests("too many concurrent reads of the history", 1)
 }
 
 // versionsRequest builds the VersionsRequest for the query's key range.

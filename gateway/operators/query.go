@@ -31,9 +31,11 @@ type query struct {
 	namespace, name string
 	from, to        member.Moment
 	changed         bool
-	limit           int
-	selector        labels.Selector
-	after           *continueToken
+	// withheld is the value of v1alpha1.FieldWithheld.
+	withheld string
+	limit    int
+	selector labels.Selector
+	after    *continueToken
 }
 
 // continueToken marks where the next page of a list starts. It comes from the client, so it is not trusted.
@@ -58,6 +60,9 @@ func (q *query) parse(options *internalversion.ListOptions, now time.Time) error
 	if strings.Contains(q.name, "/") || (q.name != "" && q.path == "") {
 		return errors.New(`the field selector "objectName" requires the field selector "resource", ` +
 			"and must not contain a slash")
+	}
+	if q.withheld != "" && (q.path != "" || options.Continue != "") {
+		return errors.New(`the field selector "withheld" cannot be combined with a resource or a continue token`)
 	}
 	if q.namespace != "" && objects.ScopeOf(q.path) == objects.ClusterWide {
 		return errors.New("cannot list a cluster-scoped resource in a namespace; use --all-namespaces")
@@ -99,6 +104,10 @@ func (q *query) fields(all fields.Requirements, now time.Time) error {
 			q.to, err = moment(r.Value, now)
 		case v1alpha1.FieldChanged:
 			q.changed, err = strconv.ParseBool(r.Value)
+		case v1alpha1.FieldWithheld:
+			if q.withheld = r.Value; r.Value != v1alpha1.WithheldExisting && r.Value != v1alpha1.WithheldAll {
+				err = fmt.Errorf("the value must be %q or %q", v1alpha1.WithheldExisting, v1alpha1.WithheldAll)
+			}
 		case "metadata.namespace":
 			if r.Value != q.namespace {
 				err = errors.New("the field selector and the request path must name the same namespace")

@@ -94,7 +94,11 @@ func (s *versions) List(ctx context.Context, options *internalversion.ListOption
 			return nil, apierrors.NewBadRequest(err.Error())
 		}
 	}
-	list, err := s.read(ctx, &q)
+	read := s.read
+	if q.withheld != "" {
+		read = s.listWithheld
+	}
+	list, err := read(ctx, &q)
 	if err != nil {
 		return nil, asStatus(err)
 	}

@@ -23,7 +23,7 @@ func AddToScheme(s *runtime.Scheme) error {
 	metav1.AddToGroupVersion(s, GroupVersion)
 	return s.AddFieldLabelConversionFunc(GroupVersion.WithKind("ObjectVersion"), func(label, value string) (string, string, error) {
 		switch label {
-		case "metadata.name", "metadata.namespace", FieldResource, FieldObjectName, FieldFrom, FieldTo, FieldChanged, FieldSearch:
+		case "metadata.name", "metadata.namespace", FieldResource, FieldObjectName, FieldFrom, FieldTo, FieldChanged, FieldWithheld, FieldSearch:
 			return label, value, nil
 		}
 		return "", "", fmt.Errorf(`the resource "objectversions" does not support the field selector %q`, label)

@@ -17,9 +17,19 @@ const (
 	// FieldChanged names a boolean field. If the selector sets it to true, the list leaves out the objects that have
 	// not changed between FieldFrom and FieldTo.
 	FieldChanged = "changed"
+	// FieldWithheld asks for HistoryRange.Withheld instead of versions. Its value is WithheldExisting or WithheldAll.
+	FieldWithheld = "withheld"
 	// FieldSearch holds a query, as for "pebbledash find". If it is set, the list contains the current versions that
 	// match the query. In each result, ObjectVersion.Object is empty, and ObjectVersion.Change shows what matched.
 	FieldSearch = "search"
+)
+
+// These are the values of FieldWithheld.
+const (
+	// WithheldExisting considers the objects that existed at FieldFrom.
+	WithheldExisting = "existing"
+	// WithheldAll also considers those that were created later.
+	WithheldAll = "all"
 )
 
 // BytesAnnotation is an annotation on each version that a search returns. It holds the size of the stored value.
@@ -124,6 +134,11 @@ type HistoryRange struct {
 	// +optional
 	// +listType=set
 	NotKept []string `json:"notKept,omitempty"`
+	// Withheld lists the resources that the same request without the field selector "withheld" leaves out, because the user
+	// lacks the right to list them. The entry "*" stands for unnamed resources.
+	// +optional
+	// +listType=set
+	Withheld []string `json:"withheld,omitempty"`
 	// EtcdPrefix is the prefix of the control plane to which the objects belong.
 	// +optional
 	EtcdPrefix string `json:"etcdPrefix,omitempty"`

@@ -228,6 +228,11 @@ func (in *HistoryRange) DeepCopyInto(out *HistoryRange) {
 		*out = make([]string, len(*in))
 		copy(*out, *in)
 	}
+	if in.Withheld != nil {
+		in, out := &in.Withheld, &out.Withheld
+		*out = make([]string, len(*in))
+		copy(*out, *in)
+	}
 	if in.Gaps != nil {
 		in, out := &in.Gaps, &out.Gaps
 		*out = make([]HistoryGap, len(*in))

@@ -602,6 +602,25 @@ func schema_pebbledash_gateway_operators_v1alpha1_HistoryRange(ref common.Refere
 							},
 						},
 					},
+					"withheld": {
+						VendorExtensible: spec.VendorExtensible{
+							Extensions: spec.Extensions{
+								"x-kubernetes-list-type": "set",
+							},
+						},
+						SchemaProps: spec.SchemaProps{
+							Description: "Withheld lists the resources that the same request without the field selector \"withheld\" leaves out, because the user lacks the right to list them. The entry \"*\" stands for unnamed resources.",
+							Type:        []string{"array"},
+							Items: &spec.SchemaOrArray{
+								Schema: &spec.Schema{
+									SchemaProps: spec.SchemaProps{
+										Type:   []string{"string"},
+										Format: "",
+									},
+								},
+							},
+						},
+					},
 					"etcdPrefix": {
 						SchemaProps: spec.SchemaProps{
 							Description: "EtcdPrefix is the prefix of the control plane to which the objects belong.",
