@@ -71,7 +71,10 @@ func Decode(value []byte) (*unstructured.Unstructured, error) {
 		err = direct.Unmarshal(value, &obj.Object)
 	default:
 		err = utiljson.Unmarshal(value, &obj.Object)
-		failure = ErrNotObject
+		// kube-apiserver's JSON begins with one of these fields.
+		if !bytes.HasPrefix(value, []byte(`{"apiVersion":"`)) && !bytes.HasPrefix(value, []byte(`{"kind":"`)) {
+			failure = ErrNotObject
+		}
 	}
 	switch {
 	case errors.Is(err, ErrTooComplex):

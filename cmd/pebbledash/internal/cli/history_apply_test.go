@@ -253,3 +253,46 @@ func TestApplySelection(t *testing.T) {
 		}
 	}
 }
+
+// An undo writes nothing if the history lacks a resource of the namespace.
+func TestApplyWithMissingResource(t *testing.T) {
+	const object = `{"apiVersion":"v1","kind":"ConfigMap","data":{"k":%q},"metadata":{"name":"c","namespace":"shop",
+"managedFields":[{"manager":%q,"time":"2026-01-02T03:04:05Z"}]}}`
+	addr := startSingle(t, "--history-retention=24h,secrets#0,nodes#0")
+	client := etcdclient.New(t, clientv3.Config{}, "http://"+addr)
+	put := func(value, manager string) {
+		_, err := client.Put(t.Context(), "/registry/configmaps/shop/c", fmt.Sprintf(object, value, manager))
+		require.NoError(t, err)
+	}
+	put("old", "kubectl") // revision 2
+	put("new", "pebbledash-history")
+	_, err := client.Compact(t.Context(), 3, clientv3.WithCompactPhysical())
+	require.NoError(t, err)
+	var writes atomic.Int32
+	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		value := "old"
+		if r.Method == http.MethodGet {
+			value = "new"
+		} else if !r.URL.Query().Has("dryRun") {
+			writes.Add(1)
+		}
+		fmt.Fprintf(w, object, value, "kubectl")
+	}))
+	defer api.Close()
+	for _, tc := range []struct {
+		args, wantErr string
+		wantWrites    int32
+	}{
+		{"--at=2", "secrets: this member keeps no history", 0},
+		{"--at=2 --skip-missing", "secrets: this member keeps no history", 1},
+		{"--at=2 configmaps", "", 1},
+	} {
+		code, _, stderr := runMain(t, nil, append(words("history apply -n shop --yes --skip-cluster-check "+tc.args),
+			"--endpoints=http://"+addr, kubeconfigFlag(t, api.URL))...)
+		require.Equal(t, tc.wantErr == "", code == 0, stderr)
+		require.Contains(t, stderr, tc.wantErr)
+		require.NotContains(t, stderr, "nodes")
+		require.Equal(t, tc.wantWrites, writes.Swap(0), tc.args)
+	}
+}

@@ -126,7 +126,7 @@ func TestHistoryAgedOut(t *testing.T) {
 	}
 }
 
-// The commands warn if results may be incomplete because a resource's history is off.
+// If a resource's history is off, "changes" warns, and the commands that compare or print states fail.
 func TestHistoryOffForResource(t *testing.T) {
 	addr := startSingle(t, "--history-retention=24h,secrets#0")
 	client := etcdclient.New(t, clientv3.Config{}, "http://"+addr)
@@ -136,13 +136,13 @@ func TestHistoryOffForResource(t *testing.T) {
 	}
 	_, err := client.Compact(t.Context(), 3, clientv3.WithCompactPhysical())
 	require.NoError(t, err)
-	const warning = "warning: this member keeps no history of secrets;"
+	const warning = "secrets"
 	for command, warnings := range map[string]int{
 		"manifests --at=2": 1, "diff --from=2": 1, "changes --from=2": 1,
 		"manifests --at=3": 0, "manifests configmaps --at=2": 0,
 	} {
 		code, _, stderr := runMain(t, nil, words("history "+command+" -n shop --endpoints=http://"+addr)...)
-		require.Zero(t, code, stderr)
+		require.Equal(t, warnings > 0 && !strings.HasPrefix(command, "changes"), code != 0, "%s: %s", command, stderr)
 		require.Equal(t, warnings, strings.Count(stderr, warning), "%s: %s", command, stderr)
 		require.Equal(t, warnings, strings.Count(stderr, "no history of"), "%s: %s", command, stderr)
 	}

@@ -20,6 +20,7 @@
 //	resolve.go        Resolve: live objects, dry runs, Helm's records, dependencies on namespaces and CRDs
 //	autoscalers.go    the search for workloads that an autoscaler controls
 //	claims.go         PersistentVolumeClaims: their workloads, their updates, and guards for terminating claims
+//	owned_claims.go   custom resources whose deleted claims are not selected
 //	volumes.go        PersistentVolumes: their history, and their binding to a recreated or surviving claim
 //	do.go             Do: the last checks, writes, retries, and restoration of field managers
 //	apiserver.go      clients for kube-apiserver, parallel calls, waits for deletions

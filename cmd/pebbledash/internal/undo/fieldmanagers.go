@@ -5,11 +5,14 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"sigs.k8s.io/structured-merge-diff/v6/fieldpath"
+
+	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
 // toolManagers matches the names of the field managers that write on behalf of people. Every other manager counts as a
@@ -35,6 +38,26 @@ func isCreatedByUndo(namespace *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(namespace.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
 		return e.Manager == fieldManager && fieldsOf(e).Has(creatorMark)
 	})
+}
+
+// HasWritten reports whether an undo has turned one stored value into the next. previous is nil for a creation.
+func HasWritten(previous, next []byte) bool {
+	return lastWrite(next).After(lastWrite(previous))
+}
+
+// lastWrite returns the time that a stored object records for the last write of an undo, or the zero time.
+func lastWrite(value []byte) (last time.Time) {
+	if plain, _ := objects.Decompress(value); !bytes.Contains(plain, []byte(fieldManager)) {
+		return last // Most values need no decoding.
+	}
+	if obj, _ := objects.Decode(value); obj != nil {
+		for _, e := range obj.GetManagedFields() {
+			if e.Manager == fieldManager && e.Time != nil && e.Time.After(last) {
+				last = e.Time.Time
+			}
+		}
+	}
+	return last
 }
 
 // An owner is a field manager that owns a field or some of its subfields.

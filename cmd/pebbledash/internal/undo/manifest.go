@@ -30,17 +30,29 @@ func manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 // assignedFields lists, by kind, the spec fields that the control plane fills in unless the user sets them.
 var assignedFields = map[string][]string{kindService: {"clusterIP", "clusterIPs", "healthCheckNodePort"}, kindPod: {"nodeName"}}
 
-// forCreation prepares the manifest m for recreating a deleted object. It adds finalizers, and any [assignedFields]
-// that were set explicitly.
-func forCreation(m, old *unstructured.Unstructured, by owners) {
-	// Restore fields such as a Service's clusterIP or a pod's nodeName only if they were chosen on purpose. Otherwise
-	// let Kubernetes assign new values. A clusterIP counts as chosen if any client set it. A nodeName counts only if a
-	// person set it, because controllers also place pods on nodes.
+// Manifest returns a manifest of obj for "kubectl apply". It keeps the same [assignedFields] as an undo that recreates obj.
+func Manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
+	m := objects.Manifest(obj)
+	keepChosenFields(m, obj, new(Plan).owners(obj))
+	return m
+}
+
+// keepChosenFields copies the [assignedFields] that were chosen on purpose from old to its manifest m. Kubernetes
+// assigns new values to the others.
+func keepChosenFields(m, old *unstructured.Unstructured, by owners) {
+	// A clusterIP counts as chosen if any client set it. A nodeName counts only if a person set it, because controllers
+	// also place pods on nodes.
 	for _, name := range assignedFields[kindOf(old)] {
 		if set := by.field("spec", name); set.hasPerson() || (kindOf(old) == kindService && len(set) > 0) {
 			copyField(m, old, "spec", name)
 		}
 	}
+}
+
+// forCreation prepares the manifest m for recreating a deleted object. It adds finalizers, and any [assignedFields]
+// that were set explicitly.
+func forCreation(m, old *unstructured.Unstructured, by owners) {
+	keepChosenFields(m, old, by)
 	// Restore the finalizers, except those that belong to controllers.
 	finalizers := slices.DeleteFunc(objects.Manifest(old).GetFinalizers(), func(name string) bool {
 		return by.field("metadata", "finalizers").at(fieldpath.ValueElement(value.NewValueInterface(name))).onlyControllers()

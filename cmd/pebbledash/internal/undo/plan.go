@@ -27,6 +27,8 @@ type Change struct {
 	// Intermediate holds the stored values from the target time up to, but not including, [Change.Last]. It is set only
 	// for PersistentVolumes.
 	Intermediate [][]byte
+	// WasUndone is set if an undo has written the object since the target time.
+	WasUndone bool
 }
 
 // Config holds the dependencies and settings of a plan.
@@ -34,6 +36,8 @@ type Config struct {
 	Client dynamic.Interface
 	// Volumes iterates over the PersistentVolumes that have changed since the target time.
 	Volumes func(func(*Change)) error
+	// Claims does the same for the PersistentVolumeClaims of a namespace.
+	Claims func(namespace string, fn func(*Change)) error
 	// Selector filters the objects by the labels that they had at the undo's target time. If an object did not exist
 	// then, its newest labels are used.
 	Selector labels.Selector
@@ -87,7 +91,7 @@ func (p *Plan) IsEmpty() bool {
 
 // Add adds a step for a changed object, if it needs one. The step's action is provisional until [Plan.Resolve].
 func (p *Plan) Add(c *Change, specificity Specificity) {
-	s := &Step{Ref: c.Ref, specificity: specificity}
+	s := &Step{Ref: c.Ref, WasUndone: c.WasUndone, specificity: specificity}
 	if c.Existed {
 		p.chooseAction(s, c)
 	} else {

@@ -237,6 +237,14 @@ func (c *model) plan(d *datadriven.TestData) *Plan {
 		}
 		return nil
 	}})
+	plan.Claims = func(namespace string, fn func(*Change)) error {
+		for ref, change := range c.changes {
+			if ref.Resource == claims && ref.Namespace == namespace {
+				fn(change)
+			}
+		}
+		return nil
+	}
 	var named []string
 	d.MaybeScanArgs(c.t, "named", &named)
 	d.MaybeScanArgs(c.t, "managers", &plan.Managers)

@@ -56,6 +56,8 @@ type Step struct {
 	Urgent bool
 	// Encrypted is set if the step is refused because kube-apiserver has encrypted the object.
 	Encrypted bool
+	// WasUndone is [Change.WasUndone].
+	WasUndone bool
 	// Before and After are the object's manifests before and after the write. Before is nil for a creation. Both are
 	// nil if the step writes nothing.
 	Before, After *unstructured.Unstructured

@@ -2,6 +2,7 @@ package historycmd
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"slices"
 	"strings"
@@ -13,6 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/undo"
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
+	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 )
 
 // NewApply returns the "history apply" command.
@@ -38,6 +40,8 @@ the cluster. A PersistentVolumeClaim is restored only together with its volume.`
 		"rather than controllers, such as your deployment script. Use * as a wildcard.")
 	dryRun := cmd.Flags().Bool("dry-run", false, "Only show the plan.")
 	skipEncrypted := cmd.Flags().Bool("skip-encrypted", false, "Restore the other objects even if some cannot be decrypted.")
+	skipMissing := cmd.Flags().Bool("skip-missing", false, "Restore the other objects even if you cannot list some resources, "+
+		"or the history does not keep them.")
 	cmd.Flags().BoolVar(&u.skipClusterCheck, "skip-cluster-check", false, "Go on if the namespace kube-system is missing or "+
 		"unreadable in the store, so that nothing shows that the kubeconfig points to the same cluster.")
 	yes := cmd.Flags().BoolP("yes", "y", false, "Do not ask for confirmation.")
@@ -48,6 +52,7 @@ the cluster. A PersistentVolumeClaim is restored only together with its volume.`
 		if strings.TrimSpace(*at) == "" {
 			return subcommand.UsageError{Err: errors.New("--at is required; use a value such as " + historyclient.MomentHelp)}
 		}
+		u.isRelative = isRelative(*at)
 		kube, err := u.flags.kube.config(cmd.ErrOrStderr())
 		if err != nil {
 			return err
@@ -63,27 +68,39 @@ the cluster. A PersistentVolumeClaim is restored only together with its volume.`
 		if err != nil {
 			return err
 		}
+		missing := u.history.checkComplete(u.targets, v1alpha1.WithheldExisting)
+		if missing != nil && !errors.As(missing, new(incompleteError)) {
+			return missing
+		}
+		if missing != nil && plan.IsEmpty() {
+			return missing // The plan would claim that nothing differs.
+		}
 		if err := display.Output(cmd, environ, func(out io.Writer) error { return u.show(out, plan) }); err != nil {
 			return err
 		}
-		u.history.warnNotKept(cmd.ErrOrStderr())
 		if plan.Count(undo.Create, undo.Update, undo.Refuse) > 0 {
 			u.noteRevision()
 		}
+		// Workloads that start without their Secrets can do harm, for example by making new passwords.
+		if missing != nil && !*skipMissing {
+			return fmt.Errorf("nothing was changed (--skip-missing restores the other objects): %w", missing)
+		}
 		if !*skipEncrypted && slices.ContainsFunc(plan.Steps, func(s *undo.Step) bool { return s.Encrypted }) {
-			// Workloads that start without their Secrets can do harm, for example by making new passwords.
 			return errors.New("nothing was changed, because some objects cannot be decrypted or were purged; set --encryption-provider-config " +
 				"to a file with the keys that kube-apiserver had then, or add --skip-encrypted to restore only the other objects")
 		}
+		if err := u.checkRepetition(plan); err != nil {
+			return err
+		}
 		if *dryRun || plan.Count(undo.Create, undo.Update) == 0 {
-			return notRestoredError(plan.Count(undo.Refuse))
+			return errors.Join(notRestoredError(plan.Count(undo.Refuse)), missing)
 		}
 		if !*yes {
 			if err := u.confirm(plan, kube.Host); err != nil {
 				return err
 			}
 		}
-		return u.do(plan)
+		return errors.Join(u.do(plan), missing)
 	}
 	return cmd
 }

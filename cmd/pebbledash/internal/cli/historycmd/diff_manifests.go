@@ -18,6 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
@@ -83,11 +84,14 @@ not the data itself.
 		if err != nil {
 			return err
 		}
-		hr.warnNotKept(cmd.ErrOrStderr())
 		if hr.head != nil && hr.head.To <= 1 {
 			fmt.Fprintln(cmd.ErrOrStderr(), "note: the store was still empty at the end of this period")
 		}
-		return hr.checkCoverage() // An empty diff would wrongly suggest that nothing changed.
+		// An empty diff would wrongly suggest that nothing changed.
+		if err := hr.checkCoverage(); err != nil {
+			return err
+		}
+		return hr.checkComplete(targets, v1alpha1.WithheldAll)
 	}
 	return cmd
 }
@@ -179,11 +183,13 @@ To undo an accident, use "history apply", which runs many more checks.
 		}
 		defer hr.close()
 		all, unreadable, err := hr.objectsAtMoment(targets, selector)
-		hr.warnNotKept(cmd.ErrOrStderr())
-		if err != nil {
+		if err == nil {
+			err = printManifests(cmd, environ, all, unreadable)
+		}
+		if hr.head == nil {
 			return err
 		}
-		return printManifests(cmd, environ, all, unreadable)
+		return errors.Join(err, hr.checkComplete(targets, v1alpha1.WithheldExisting))
 	}
 	return cmd
 }
@@ -255,7 +261,7 @@ func (t *target) shouldPrint(obj *unstructured.Unstructured) bool {
 
 func writeManifests(out io.Writer, all []*unstructured.Unstructured) error {
 	for _, obj := range all {
-		text, err := terminal.YAML(objects.Manifest(obj).Object)
+		text, err := terminal.YAML(undo.Manifest(obj).Object)
 		if err != nil {
 			return fmt.Errorf("cannot write an object as YAML: %w", err)
 		}

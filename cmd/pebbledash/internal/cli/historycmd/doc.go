@@ -21,6 +21,7 @@
 //	reader.go          historyReader: reads versions, and looks up custom resources
 //	kube.go            the kubeconfig flags, and history reads through kube-apiserver
 //	exists.go          errors for resources, namespaces and objects that are not in the history
+//	missing.go         errors for resources that a read of whole namespaces leaves out
 //	restored.go        prints a namespace of a restored backup
 //
 // gateway/objects makes the diffs and manifests that the commands print. Package undo plans and carries out the changes

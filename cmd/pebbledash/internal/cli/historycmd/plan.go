@@ -41,6 +41,13 @@ func (u *undoRun) plan() (*undo.Plan, error) {
 		reader.to = nil
 		return reader.changes(prefix, t, fn)
 	}
+	u.config.Claims = func(namespace string, fn func(*undo.Change)) error {
+		t := prefixTarget(prefix.Join(claimsResource+"/"+namespace) + "/")
+		t.resource = claimsResource
+		t.kubeNamespace = namespace
+		reader := *u.history
+		return reader.changes(prefix, t, fn)
+	}
 	u.targets = mostSpecificFirst(u.targets) // The plan uses the first target that selects an object.
 
 	plan, err := u.planOnce(prefix)
@@ -64,7 +71,10 @@ func (u *undoRun) plan() (*undo.Plan, error) {
 	return u.planOnce(prefix)
 }
 
-const persistentVolumesResource = "persistentvolumes"
+const (
+	persistentVolumesResource = "persistentvolumes"
+	claimsResource            = "persistentvolumeclaims"
+)
 
 func (u *undoRun) planOnce(prefix route.Prefix) (*undo.Plan, error) {
 	bar := display.NewObjectBar(u.cmd.ErrOrStderr())
@@ -192,6 +202,7 @@ func (hr *historyReader) changes(prefix route.Prefix, t target, fn func(*undo.Ch
 		if c.Last != nil && t.resource == persistentVolumesResource {
 			c.Intermediate = append(c.Intermediate, c.Last)
 		}
+		c.WasUndone = c.WasUndone || (v.Revision > hr.head.From && undo.HasWritten(c.Last, v.Value))
 		c.Last = v.Value
 		return nil
 	})

@@ -3,6 +3,8 @@ package historycmd
 import (
 	"fmt"
 	"io"
+	"slices"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -22,6 +24,27 @@ type undoRun struct {
 	config  undo.Config
 	// skipClusterCheck is the value of --skip-cluster-check.
 	skipClusterCheck bool
+	// isRelative is set if --at moves with the clock.
+	isRelative bool
+}
+
+// isRelative reports whether a moment moves with the clock, as "10 minutes ago" does.
+func isRelative(moment string) bool {
+	now := time.Now()
+	earlier, _ := historyclient.ParseMoment(moment, now) // The command reports an error when it opens the history.
+	later, _ := historyclient.ParseMoment(moment, now.Add(time.Second))
+	return earlier.GetTime() != later.GetTime()
+}
+
+// checkRepetition refuses to revert an earlier undo by a relative time. If the user has repeated a command, its moment may
+// now lie between the accident and the first undo.
+func (u *undoRun) checkRepetition(plan *undo.Plan) error {
+	i := slices.IndexFunc(plan.Steps, func(s *undo.Step) bool { return s.Writes() && s.WasUndone })
+	if i < 0 || !u.isRelative {
+		return nil
+	}
+	return fmt.Errorf("nothing was changed, because an undo has written %s since that moment, and this one might put the damage back; "+
+		"use the revision that the first undo has printed, or --at=%d if the plan is what you want", nameOf(plan.Steps[i].Ref), u.history.head.From)
 }
 
 // noteRevision prints the revision that --at has selected, for use in a later run. A relative time such as "10 minutes
