@@ -106,7 +106,7 @@ func (r backupRun) measureSnapshots(ctx context.Context) error {
 // backup returns a command that runs "pebbledash backup" with args.
 func (r backupRun) backup(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, r.peer().binary, slices.Concat([]string{"backup"}, args, []string{"--repository=" + filepath.Join(r.out, "repository")})...)
-	cmd.Env = append(process.Environ(), "ETCDCTL_ENDPOINTS="+r.server[0].Address)
+	cmd.Env = append(process.Environ(), "ETCDCTL_ENDPOINTS="+r.server[0].Address, "PEBBLEDASH_ALLOW_UNENCRYPTED=true")
 	return cmd
 }
 

@@ -41,7 +41,8 @@ type FollowConfig struct {
 	IncrementalEvery time.Duration
 	// FullEvery is the time between full backups.
 	FullEvery time.Duration
-	// Retention is applied after each backup. The zero value keeps everything.
+	// Retention is applied after each backup. The zero value keeps everything. Its fields and OtherLines may be
+	// [backup.Unstated].
 	Retention backup.Retention
 	// OtherLines is [backup.PruneOptions.OtherLines].
 	OtherLines time.Duration
@@ -332,6 +333,7 @@ func (f *Follower) runBackup(ctx context.Context, from dial.Config, to *backup.C
 	// Full backups and rehearsals read the stored files, so the incremental backups between them need not.
 	to.Interval = f.cfg.IncrementalEvery
 	to.Quick = true
+	to.Policy = f.policy()
 	to.MaxReuseAge = cmp.Or(f.cfg.MaxReuseAge, max(backup.DefaultMaxReuseAge, f.cfg.FullEvery))
 	if f.failed != nil {
 		to.Resume(f.failed)
@@ -387,7 +389,12 @@ func (f *Follower) markCaughtUpLocked(t time.Time) {
 // prune applies the retention rule. If the repository is in use, for example by another Follower's backup, prune
 // retries until the next backup is due. Each call adds at most one failure to the metrics.
 func (f *Follower) prune(ctx context.Context, r *backup.Repository, untilNextBackup time.Duration) {
-	if f.cfg.Retention == (backup.Retention{}) {
+	policy, err := r.Complete(ctx, *f.policy(), f.line)
+	if err != nil {
+		f.reportFailure(ctx, taskPrune, err)
+		return
+	}
+	if policy.Retention == (backup.Retention{}) {
 		return
 	}
 	// An earlier process may have kept the older backups because its rehearsals failed.
@@ -404,7 +411,7 @@ func (f *Follower) prune(ctx context.Context, r *backup.Repository, untilNextBac
 		f.reportFailure(ctx, taskPrune, errors.New("the older backups are kept until a rehearsal succeeds"))
 		return
 	}
-	opts := backup.PruneOptions{Retention: f.cfg.Retention, OtherLines: f.cfg.OtherLines, Line: f.line}
+	opts := backup.PruneOptions{Retention: policy.Retention, OtherLines: policy.OtherLines, Line: f.line}
 	p, err := r.PruneWith(ctx, opts)
 	for pause := f.cfg.Interval; errors.Is(err, backup.ErrInUse); pause *= 2 {
 		if f.cfg.Clock.Since(began)+pause >= untilNextBackup || !f.sleepUnlessBackupNeeded(ctx, pause) {
@@ -419,8 +426,13 @@ func (f *Follower) prune(ctx context.Context, r *backup.Repository, untilNextBac
 	case err != nil:
 		f.reportFailure(ctx, taskPrune, err)
 	case p.Files > 0 || len(p.Removed) > 0:
-		f.cfg.Logger.Info("pruned the repository", "backups", len(p.Removed), "files", p.Files, "bytes", p.Bytes)
+		f.cfg.Logger.Info("pruned the repository", "backups", len(p.Removed), "files", p.Files, "bytes", p.Bytes,
+			"keep", fmt.Sprintf("%+v", policy.Retention))
 	}
+}
+
+func (f *Follower) policy() *backup.Policy {
+	return &backup.Policy{Retention: f.cfg.Retention, OtherLines: f.cfg.OtherLines}
 }
 
 func (f *Follower) reportFailure(ctx context.Context, task string, err error) {

@@ -42,6 +42,7 @@ spec:
           args:
             - --repository=s3://backups/kubernetes-1
             - --s3-endpoint=https://s3.example.com
+            # A new repository needs the key, or --allow-unencrypted.
             - --encryption-key-file=/etc/pebbledash/backup/backup.key
             - --endpoints=https://pebbledash-0.pebbledash.pebbledash.svc:2379,https://pebbledash-1.pebbledash.pebbledash.svc:2379,https://pebbledash-2.pebbledash.pebbledash.svc:2379
             - --cacert=/etc/pebbledash/client/ca.crt

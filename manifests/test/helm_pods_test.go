@@ -168,7 +168,7 @@ func (n *node) start(all *objects) (stop func()) {
 // TestChartRuns runs the chart's pods: three members and a backup follower. It restores the members after a loss of
 // their volumes, and then restarts them with restore.at still set.
 func TestChartRuns(t *testing.T) {
-	const values = "backup: {repository: 's3://bucket', follow: {enabled: true, extraArgs: [--interval=100ms]}}\n"
+	const values = "backup: {repository: 's3://bucket', allowUnencrypted: true, follow: {enabled: true, extraArgs: [--interval=100ms]}}\n"
 	first := render(t, "pebbledash", values)
 	n := newNode(t)
 	n.issue(first)

@@ -29,6 +29,8 @@ type Creation struct {
 	MaxReuseAge time.Duration
 	// Quick lets an incremental backup build on files without reading them, if their sizes and times are unchanged.
 	Quick bool
+	// Policy, if not nil, is completed and recorded in the manifest. See [Repository.Complete].
+	Policy *Policy
 	// Damage lists the stored files that were read for reuse, and turned out to be unusable.
 	Damage []error
 
@@ -208,6 +210,12 @@ func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	}
 	if p := c.Previous; p != nil && p.Line != "" && p.Line == m.Line {
 		m.LineBegan = p.lineBegan()
+	}
+	if c.Policy != nil {
+		// The backup matters more than this record. The prune that follows reports the error.
+		if p, err := c.Complete(ctx, *c.Policy, m.Line); err == nil {
+			m.Policy = &p
+		}
 	}
 	slices.SortFunc(m.Files, func(a, b File) int { return strings.Compare(a.Name, b.Name) })
 	if err := m.check(); err != nil {

@@ -41,16 +41,18 @@
 //
 //	catalog.go         Catalog, Span, Hole and Point: what a repository can restore
 //	line.go            Line: whether lines follow each other, or come from clusters that ran at the same time
+//	ambiguous.go       AmbiguousError, which describes the lines that a user might mean
 //	plan.go            choice of the backup and segments for an ID, a revision or a time
 //	detour.go          plans that avoid lost, damaged and archived objects
 //	restore.go         copying a checkpoint's files, and applying the later changes
 //	restore_leases.go  tracking of leases during a restore
 //	scratch.go         Restored: a temporary restore, for reading a backup's keys and hash, or exporting it
-//	scratch_dir.go     temporary directories, and the removal of abandoned ones
+//	scratch_dir.go     encrypted temporary directories, and the removal of abandoned ones
 //	verify.go          verification of backups and segments by trial restores
 //	verify_cache.go    local copies of the objects that several trial restores need
 //	rehearsal.go       the trial restore of the newest moment, and the record of its success
 //	retention.go       the age of backups, and the choice of those to keep
+//	policy.go          Policy: the --keep flags that a follower records, and inherits if they are absent
 //	prune.go           removal of expired backups, and of unneeded files and segments
 //
 // # Layout
@@ -84,6 +86,8 @@
 //     package does not delete them (ownNamesPattern).
 //  7. A backup never relies on replacing an object in a bucket, so a write-once bucket works.
 //  8. The backups of one line do not count against the retention of a line that overlaps it in time.
+//  9. A cluster that was founded empty replaces no other cluster's line, neither in a restore nor in a prune.
+//  10. [WithScratch] writes nothing to disk that another process can decrypt.
 //
 // A [Repository] is safe for concurrent use. A backup in progress ([Creation]) or a [Restore] is not.
 package backup

@@ -2,10 +2,12 @@ package backup
 
 import (
 	"cmp"
+	"encoding/json"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // Line holds the backups and segments of one unbroken sequence of revisions. A cluster that was restored or replaced
@@ -22,12 +24,15 @@ type Line struct {
 func (l *Line) ClusterID() string { return l.Backups[0].ClusterID }
 
 // Period returns the times of l's first and last moments. The first moment may have been pruned.
-func (l *Line) Period() (began, ended time.Time) {
+func (l *Line) Period() (began, ended time.Time) { return l.Backups[0].lineBegan(), l.lastPoint().Time }
+
+// lastPoint returns the end of l's last backup or segment, whether or not it can be restored.
+func (l *Line) lastPoint() Point {
 	end := l.Backups[len(l.Backups)-1].Point()
 	if n := len(l.Segments); n > 0 && l.Segments[n-1].point().Compare(end) > 0 {
-		end = l.Segments[n-1].point()
+		return l.Segments[n-1].point()
 	}
-	return l.Backups[0].lineBegan(), end.Time
+	return end
 }
 
 func (m *Manifest) lineBegan() time.Time { return cmp.Or(m.LineBegan, m.Point().Time) }
@@ -38,10 +43,46 @@ func (l *Line) isLoose() bool {
 	return len(l.Backups) == 1 && len(l.Segments) == 0 && (l.Backups[0].Line == "" || l.Backups[0].Unconfirmed)
 }
 
+// firstRevision returns the revision with which l's cluster began, or 0 if an older release has not recorded it.
+func (l *Line) firstRevision() int64 {
+	// See lineage in storage/internal/export.
+	var lineage struct {
+		Origin struct {
+			Revision int64 `json:"revision"`
+		} `json:"origin"`
+	}
+	_ = json.Unmarshal([]byte(l.Backups[0].Mark.Lineage), &lineage) // Without a lineage, the revision stays 0.
+	return lineage.Origin.Revision
+}
+
+// wasFoundedEmpty reports whether l's cluster began without data. It may be what a supervisor has started after the loss
+// of the real cluster.
+func (l *Line) wasFoundedEmpty() bool { return l.firstRevision() == mvcc.FirstRevision }
+
+// minForgetfulPause is the shortest time after which a member may have deleted the timestamp of a backup's revision. See
+// mvcc.Store.PruneTimestamps.
+const minForgetfulPause = time.Hour
+
+// resumes reports whether l seems to go on from an earlier line of the same cluster. After a long pause between backups,
+// the members cannot confirm a line, so the next backup begins a new one.
+func (l *Line) resumes(earlier *Line) bool {
+	began, _ := l.Period()
+	end := earlier.lastPoint()
+	return l.ClusterID() == earlier.ClusterID() && l.firstRevision() == earlier.firstRevision() &&
+		l.Backups[0].Revision > end.Revision && began.Sub(end.Time) >= minForgetfulPause
+}
+
 // sharesCluster reports whether two lines seem to come from the same running cluster. An equal cluster ID is not enough,
-// because a restored copy can have it too.
+// because a restored copy can have it too, and so can a cluster that was founded anew with the same flags.
 func (l *Line) sharesCluster(other *Line) bool {
-	return l == other || (l.ClusterID() == other.ClusterID() && (l.isLoose() || other.isLoose()))
+	return l == other || (l.ClusterID() == other.ClusterID() && (l.isLoose() || other.isLoose()) && !l.rewinds(other) && !other.rewinds(l))
+}
+
+// rewinds reports whether l began after the other line, but at a lower revision. A member that may have lagged does not
+// count.
+func (l *Line) rewinds(other *Line) bool {
+	first := l.Backups[0]
+	return !first.Unconfirmed && other.precedes(l) && first.Revision < other.lastPoint().Revision
 }
 
 // precedes reports whether l ended before the other line began.
@@ -52,9 +93,17 @@ func (l *Line) precedes(other *Line) bool {
 }
 
 // mightMean reports whether a user who asks for the target might mean l, although only its rival covers the target.
-func (l *Line) mightMean(target Point, rival *Line) bool {
-	if target.Revision != 0 {
-		return l.Backups[0].Revision <= target.Revision && target.Revision <= l.end().Revision
+// isReplaced is set if both belong to one of the [Catalog.choices].
+func (l *Line) mightMean(target Point, rival *Line, isReplaced bool) bool {
+	switch {
+	case l.sharesCluster(rival):
+		return false
+	case l.precedes(rival) && rival.wasFoundedEmpty() && !rival.resumes(l):
+		return true
+	case isReplaced:
+		return false
+	case target.Revision != 0:
+		return l.Backups[0].Revision <= target.Revision && target.Revision <= l.lastPoint().Revision
 	}
 	began, ended := l.Period()
 	rivalBegan, _ := rival.Period()
@@ -63,9 +112,8 @@ func (l *Line) mightMean(target Point, rival *Line) bool {
 
 // checkNewest returns an error if another line might hold the state that the user means by "the newest".
 func (c *Catalog) checkNewest(newest *Line) error {
-	rivals := slices.DeleteFunc(slices.Clone(c.Lines), func(l *Line) bool { return l.sharesCluster(newest) || l.precedes(newest) })
-	if len(rivals) > 0 {
-		return ambiguous("several clusters have written to the repository at the same time", append(rivals, newest))
+	if len(c.choices()) > 1 {
+		return ambiguous("the repository has several backup lines, and the last one may be that of a drill or of an empty cluster", c.lastLines())
 	}
 	began, ended := newest.Period()
 	const advice = "choose a time or revision with --at, or a backup line with --line (see \"pebbledash backup list\")"
@@ -84,29 +132,24 @@ func (c *Catalog) checkNewest(newest *Line) error {
 	return nil
 }
 
-// ambiguous returns an error that describes the lines, and asks the user to choose one.
-func ambiguous(cause string, lines []*Line) error {
-	var text strings.Builder
-	for _, l := range lines {
-		began, _ := l.Period()
-		fmt.Fprintf(&text, "\n  --line=%s  cluster %s, member %s, from %s to %v",
-			l.Name, l.ClusterID(), l.Backups[len(l.Backups)-1].Member, began.UTC().Format(time.RFC3339), l.end().Point)
-	}
-	return fmt.Errorf("the moment is ambiguous: %s; choose one with --line:%s", cause, &text)
-}
+// choices returns the successions among which only the user can choose for a restore.
+func (c *Catalog) choices() []*Catalog { return c.successions(DefaultOtherLines, 0) }
 
 // successions splits c into catalogs whose lines have replaced one another, so that a retention rule can count the
 // backups of each cluster separately. The first catalog has the newest backup.
 //
 // A line that has merely paused looks like one that was replaced. So it stays separate until its last backup is older
-// than its successor's newest one by the grace period.
-func (c *Catalog) successions(grace time.Duration) (all []*Catalog) {
+// than its successor's newest one by the grace period. If the successor resumes the line, resumedGrace applies instead.
+// Otherwise a cluster that was founded empty is no successor.
+func (c *Catalog) successions(grace, resumedGrace time.Duration) (all []*Catalog) {
 	lastBackup := func(l *Line) time.Time { return l.Backups[len(l.Backups)-1].steadyTime() }
 	byLine := map[string]*Catalog{}
 	for _, l := range slices.Backward(c.Lines) {
 		var best *Catalog
 		for _, s := range all {
-			isOver := lastBackup(s.Lines[len(s.Lines)-1]).Sub(lastBackup(l)) >= grace
+			successor := s.Lines[len(s.Lines)-1]
+			age := lastBackup(successor).Sub(lastBackup(l))
+			isOver := (age >= grace && !successor.wasFoundedEmpty()) || (age >= resumedGrace && s.Lines[0].resumes(l))
 			isRival := func(other *Line) bool { return !l.sharesCluster(other) && (!isOver || !l.precedes(other)) }
 			// Of two possible successors, the one that began first has replaced l.
 			if !slices.ContainsFunc(s.Lines, isRival) && (best == nil || s.Lines[0].Backups[0].lineBegan().Before(best.Lines[0].Backups[0].lineBegan())) {
@@ -138,7 +181,10 @@ func (c *Catalog) line(name string) *Line {
 // lastLines returns c's lines, without the loose backups that a later backup of their cluster follows.
 func (c *Catalog) lastLines() (lines []*Line) {
 	for i, l := range c.Lines {
-		if !l.isLoose() || !slices.ContainsFunc(c.Lines[i+1:], l.sharesCluster) {
+		isFollowed := func(later *Line) bool {
+			return l.sharesCluster(later) && later.lastPoint().Revision >= l.lastPoint().Revision
+		}
+		if !l.isLoose() || !slices.ContainsFunc(c.Lines[i+1:], isFollowed) {
 			lines = append(lines, l)
 		}
 	}

@@ -1,6 +1,7 @@
 package backup_test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -45,6 +46,83 @@ func TestOverlappingLines(t *testing.T) {
 	addToLine(t, cfg, "successor", 200, atSecond(2000))
 	ofCopy.Line = backup.LineName("successor")
 	require.Equal(t, "successor:200-200 ", pruneAndList(ofCopy))
+}
+
+// addOfCluster adds a backup of a cluster with the ID "c" that began at firstRevision. A backup without a line is that of
+// an older release.
+func addOfCluster(t *testing.T, cfg backup.Config, line string, firstRevision, revision int64, hour float64) {
+	t.Helper()
+	now := baseTime.Add(time.Duration(hour * float64(time.Hour)))
+	m := &backup.Manifest{ClusterID: "c", Revision: revision, MemberTime: now}
+	if line != "" {
+		m.Line = backup.LineName(line)
+		m.Mark = backup.Mark{Revision: revision, Lineage: fmt.Sprintf(`{"origin":{"revision":%d}}`, firstRevision)}
+	}
+	_, err := add(t.Context(), cfg, content{"x": fmt.Sprint(line, revision)}, m, now, 1000*time.Hour)
+	require.NoError(t, err)
+}
+
+// The real cluster's backups end at revision 100. A second line with the same cluster ID follows.
+func TestLineAfterTheRealOne(t *testing.T) {
+	for name, tc := range map[string]struct {
+		// realLine is "" for the backups of an older release.
+		realLine string
+		// The second line's cluster began at firstRevision. Its first backup has revision, and comes after pauseHours.
+		firstRevision, revision int64
+		pauseHours              float64
+		// isEvident is the result at once, and isReplaced the result a month later.
+		isEvident, isReplaced bool
+	}{
+		"an empty cluster":                       {"real", 1, 1, 0.1, false, false},
+		"an empty cluster, much later":           {"real", 1, 5, 48, false, false},
+		"an empty cluster with more writes":      {"real", 1, 500, 0.1, false, false},
+		"an empty cluster after old backups":     {"", 1, 1, 0.1, false, false},
+		"a restored cluster, or a drill":         {"real", 5000, 5000, 48, false, true},
+		"the real cluster after a pause":         {"real", 1, 500, 48, true, true},
+		"the real cluster after its old backups": {"", 1, 500, 0.1, true, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
+			addOfCluster(t, cfg, tc.realLine, 1, 90, -1)
+			addOfCluster(t, cfg, tc.realLine, 1, 100, 0)
+			requireChoice := func(isEvident bool, want backup.Point) {
+				t.Helper()
+				c := catalog(t, cfg)
+				for _, choose := range []func() (*backup.Plan, error){
+					func() (*backup.Plan, error) { return c.Newest("") },
+					func() (*backup.Plan, error) { return c.Find(backup.Latest) },
+					func() (*backup.Plan, error) { return c.At(t.Context(), "", backup.Point{Time: want.Time}) },
+				} {
+					p, err := choose()
+					if isEvident {
+						require.NoError(t, err)
+						require.Equal(t, want.Revision, p.Revision)
+					} else {
+						require.Regexp(t, `(?s)--line=.* revision 100 .*--line=`+backup.LineName("second"), err)
+					}
+				}
+				// A revision is evident unless a cluster that was founded empty has it.
+				_, err := c.At(t.Context(), "", backup.Point{Revision: want.Revision})
+				require.Equal(t, isEvident || tc.firstRevision > 1, err == nil, err)
+				_, err = c.At(t.Context(), "", backup.Point{Time: baseTime})
+				require.NoError(t, err, "only the real cluster ran then")
+			}
+			newest := func() backup.Point {
+				all := catalog(t, cfg).Backups
+				return all[len(all)-1].Point()
+			}
+			addOfCluster(t, cfg, "second", tc.firstRevision, tc.revision, tc.pauseHours)
+			requireChoice(tc.isEvident, newest())
+			addOfCluster(t, cfg, "second", tc.firstRevision, tc.revision+1, 30*24)
+			requireChoice(tc.isReplaced, newest())
+
+			_, err := open(t, cfg).PruneWith(t.Context(), backup.PruneOptions{
+				Retention: backup.Retention{Last: 1}, OtherLines: backup.DefaultOtherLines, Line: backup.LineName("second"),
+			})
+			require.NoError(t, err)
+			require.Equal(t, !tc.isReplaced, strings.HasPrefix(coverage(t, cfg), "c:90-90 c:100-100 "), coverage(t, cfg))
+		})
+	}
 }
 
 // The newest moment does not fall back to an older line if the newer line has lost its only manifest.

@@ -76,6 +76,8 @@ type Manifest struct {
 	SteadyTime time.Time `json:"steady_time,omitzero"`
 	// Interval is the time since the previous backup.
 	Interval time.Duration `json:"interval,omitempty"`
+	// Policy is the retention of the follower that has added the backup, or nil.
+	Policy *Policy `json:"policy,omitempty"`
 
 	// Full describes the checkpoint on which an incremental backup is based.
 	Full *Checkpoint `json:"full,omitempty"`

@@ -11,7 +11,7 @@ import (
 )
 
 // Latest can be given in place of a backup ID to restore the newest state. Latest is refused if the repository holds
-// backups of more than one cluster.
+// backups of more than one cluster, or if another line might be meant.
 const Latest = "latest"
 
 // Plan lists the backup and the [Segment] files that restore a cluster to a given [Point].
@@ -152,7 +152,7 @@ func (e lineEnd) isBehind(other lineEnd) bool {
 }
 
 // At returns the plan that restores target.Revision. If the revision is 0, the plan restores target.Time, to within
-// about a second. lineName is needed only if more than one [Line] contains the target.
+// about a second. Without lineName, it returns an [AmbiguousError] if more than one [Line] might be meant.
 func (c *Catalog) At(ctx context.Context, lineName string, target Point) (*Plan, error) {
 	lines, err := c.lines(lineName)
 	if err != nil {
@@ -167,12 +167,14 @@ func (c *Catalog) At(ctx context.Context, lineName string, target Point) (*Plan,
 	if len(covering) == 0 {
 		return nil, notCovered(lines, target)
 	}
-	// A cluster that ran at the same time may be the one that the user means, even if its line has a gap there or has
-	// ended. Its copy must not be restored in its place.
+	// Another cluster may be the one that the user means, even if its line has a gap there or has ended. Neither its copy
+	// nor an empty cluster must be restored in its place.
 	found := covering[0]
+	choices := c.choices()
+	own := choices[slices.IndexFunc(choices, func(s *Catalog) bool { return slices.Contains(s.Lines, found) })]
+	current := c.lastLines()
 	for _, l := range lines {
-		isRival := !l.sharesCluster(found) && !l.precedes(found) && !found.precedes(l)
-		if slices.Contains(covering, l) || (isRival && l.mightMean(target, found)) {
+		if slices.Contains(covering, l) || (slices.Contains(current, l) && l.mightMean(target, found, slices.Contains(own.Lines, l))) {
 			candidates = append(candidates, l)
 		}
 	}

@@ -106,7 +106,8 @@ func TestPlans(t *testing.T) {
 	} {
 		require.Contains(t, describe(c.At(t.Context(), "", at)), want, at)
 	}
-	require.Equal(t, "99 from 99 partial=false", describe(c.Newest("")))
+	require.Contains(t, describe(c.Newest("")), "choose one with --line")
+	require.Equal(t, "99 from 99 partial=false", describe(c.Newest(backup.LineName("b"))))
 	require.Equal(t, "99 from 90,99 partial=false", describe(c.Newest(backup.LineName("a"))))
 }
 
@@ -409,7 +410,6 @@ func TestLatestOfTwoLines(t *testing.T) {
 	}{
 		"a lagging member without a quorum": {25, 30, true},
 		"a current member without a quorum": {35, 35, true},
-		"a restored cluster":                {25, 25, false},
 	} {
 		cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 		begin := func(line string, revision int64, now time.Time, unconfirmed bool) {
@@ -419,7 +419,6 @@ func TestLatestOfTwoLines(t *testing.T) {
 			}, now, 0)
 			require.NoError(t, err)
 		}
-		begin("before a restore", 1000, atSecond(0), false)
 		begin("a", 10, atSecond(10), false)
 		addSegment(t, cfg, "a", 10, 30, atSecond(30))
 		begin("b", c.revision, atSecond(40), c.unconfirmed)

@@ -28,7 +28,7 @@ type PruneOptions struct {
 	// Retention is applied to each cluster's backups separately. It may be zero if something is discarded.
 	Retention Retention
 	// OtherLines is how long a line must go without a backup before a later line counts as its replacement. Lines that
-	// overlap in time never replace each other.
+	// overlap in time never replace each other, and a cluster that was founded empty replaces no other cluster's.
 	OtherLines time.Duration
 	// Line, if set, restricts the retention rule to that line and the lines that it has replaced.
 	Line string
@@ -155,7 +155,7 @@ func (c *Catalog) selectKept(opts PruneOptions, stored map[string]Object) (map[s
 		c = c.without(opts.Discard)
 	}
 	kept := map[string]bool{}
-	for i, s := range c.successions(opts.OtherLines) {
+	for i, s := range c.successions(opts.OtherLines, opts.OtherLines) {
 		// If the newest backup is incomplete, the older ones may be the only ones that can be restored.
 		newest := s.Backups[len(s.Backups)-1]
 		err := c.repository.checkListed(stored, newest.allFiles()...)

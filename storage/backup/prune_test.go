@@ -102,7 +102,7 @@ func TestPartialPrune(t *testing.T) {
 				require.NoError(t, open(t, cfg).Verify(t.Context(), c.Checks(c.IDs), memScratch(engine.NewMem()), func(v backup.VerifyResult) {
 					require.NotContains(t, strings.Join(v.Damage, "\n"), "are missing")
 				}))
-				end, err := c.Newest("")
+				end, err := c.Newest(backup.LineName("a"))
 				require.NoError(t, err)
 				require.EqualValues(t, 60, end.Revision)
 				if end, err := c.Newest(backup.LineName("old")); err == nil {

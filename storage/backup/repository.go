@@ -42,6 +42,8 @@ type Config struct {
 	FS engine.FS
 	// Key is nil for a repository that is not encrypted.
 	Key *Key
+	// RequireKey makes [OpenOrCreate] refuse to create a repository without a key. An existing one needs none.
+	RequireKey bool
 	// Clock defaults to the system clock.
 	Clock clock.Clock
 }
@@ -93,7 +95,7 @@ func open(ctx context.Context, cfg Config, mayMake bool) (*Repository, error) {
 	switch {
 	case !errors.Is(err, fs.ErrNotExist):
 	case mayMake:
-		err = r.initialize(ctx)
+		err = r.initialize(ctx, cfg.RequireKey)
 	default:
 		err = fmt.Errorf("%s is not a backup repository: the file %s is missing", r, labelName)
 	}
@@ -192,7 +194,7 @@ func ownNamesPattern() *regexp.Regexp {
 
 // initialize creates the repository by writing its REPOSITORY file. It fails if the directory or bucket contains
 // unrelated files.
-func (r *Repository) initialize(ctx context.Context) error {
+func (r *Repository) initialize(ctx context.Context, requireKey bool) error {
 	// Check that every existing file has a name that Pebbledash itself could have created.
 	ownNames := ownNamesPattern()
 	hasLabel := false
@@ -208,6 +210,10 @@ func (r *Repository) initialize(ctx context.Context) error {
 		// The REPOSITORY file already exists, so read it instead of writing a new one. Overwriting it could change
 		// which encryption key the repository expects.
 		return r.readLabel(ctx)
+	}
+	if err == nil && requireKey && r.key == nil {
+		err = MismatchError{errors.New("backups contain all Secrets, so a new repository needs a key: make one with " +
+			`"pebbledash backup keygen" and set --encryption-key-file, or set --allow-unencrypted`)}
 	}
 	l := label{Format: plainFormat}
 	if r.key != nil && err == nil {

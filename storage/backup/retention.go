@@ -11,13 +11,16 @@ import (
 // if the newest backup holds stale data.
 type Retention struct {
 	// Last is the number of recent backups to keep. The segments that follow these backups are kept with them.
-	Last int
+	Last int `json:"last"`
 	// Within is how long to keep backups and segments. For example, 24h allows a restore to any time in the 24 hours
 	// before the newest backup.
-	Within time.Duration
-	// Hourly is the number of recent hours whose last backup is kept. Hours without a backup do not count. Daily and
-	// Weekly are the same for days and weeks.
-	Hourly, Daily, Weekly int
+	Within time.Duration `json:"within"`
+	// Hourly is the number of recent hours whose last backup is kept. Hours without a backup do not count.
+	Hourly int `json:"hourly"`
+	// Daily is the same for days.
+	Daily int `json:"daily"`
+	// Weekly is the same for weeks.
+	Weekly int `json:"weekly"`
 }
 
 // minInterval is the lower bound for nextSteadyTime's estimate of the time between backups.

@@ -14,8 +14,8 @@ import (
 
 const scratchPrefix = "pebbledash-scratch-"
 
-// WithScratch calls fn with a private temporary directory in parent, or in $TMPDIR if parent is empty. It first removes
-// the directories that killed processes have left there, because they hold unencrypted copies of a store.
+// WithScratch calls fn with a private temporary directory in parent, or in $TMPDIR if parent is empty. Its files are
+// encrypted with keys that only this process has. It first removes the directories that killed processes have left there.
 func WithScratch(parent string, fn func(Scratch) error) error {
 	parent = cmp.Or(parent, os.TempDir())
 	removeAbandoned(parent)
@@ -27,7 +27,7 @@ func WithScratch(parent string, fn func(Scratch) error) error {
 	if lock, err := lockDir(dir, syscall.LOCK_EX); err == nil {
 		defer func() { _ = lock.Close() }()
 	}
-	err = fn(Scratch{FS: engine.OSFS(), Dir: filepath.Join(dir, "state"), Progress: func(int64) {}})
+	err = fn(Scratch{FS: engine.NewEphemeralFS(engine.OSFS()), Dir: filepath.Join(dir, "state"), Progress: func(int64) {}})
 	return errors.Join(err, os.RemoveAll(dir))
 }
 

@@ -117,13 +117,15 @@ backup:
   serviceAccountName: ""
   # A Secret whose key "key" is an age identity. It encrypts the repository: keep a copy elsewhere.
   encryptionKeySecret: ""
+  # Let the follower create a repository without that key, with all Secrets in plain text.
+  allowUnencrypted: false
   follow:
     # Run "pebbledash backup follow", which keeps the repository seconds behind the cluster.
     enabled: false
     # More flags, such as --full-every=12h or --keep-daily=30.
     extraArgs: []
     # The source of the volume for rehearsals and "backup verify", such as {ephemeral: ...}. It needs twice
-    # the store's size, and holds an unencrypted copy during a rehearsal. Default: an emptyDir.
+    # the store's size. Default: an emptyDir.
     scratchVolume: {}
     # Resources of its pod.
     resources:
@@ -153,7 +155,7 @@ restore:
   repository: ""
   # A Secret whose key "key" decrypts that repository. Default: backup.encryptionKeySecret.
   encryptionKeySecret: ""
-  # The line to restore from, as "pebbledash backup list" shows it, if several cover that moment.
+  # The line to restore from, as "pebbledash backup list" shows it, if the restore's log asks for one.
   line: ""
   # Added to the revision, so that clients that keep running do not see it go back. Double it if you
   # restore the old cluster's data a second time: clients have seen the revisions of the first restore.

@@ -48,7 +48,7 @@ timeout 2m bash -exc "$(sed -n '/^```sh$/,/^```$/{//!p}' "$page")"
 [[ $(systemctl is-enabled pebbledash-backup) == disabled ]]
 mkdir -p /var/backups/pebbledash
 chown pebbledash /var/backups/pebbledash
-echo 'PEBBLEDASH_REPOSITORY=/var/backups/pebbledash' >/etc/pebbledash/backup.env
+printf '%s\n' PEBBLEDASH_REPOSITORY=/var/backups/pebbledash PEBBLEDASH_ALLOW_UNENCRYPTED=true >/etc/pebbledash/backup.env
 systemctl enable --now pebbledash-backup
 until compgen -G '/var/backups/pebbledash/backups/*.json'; do
 	systemctl is-active pebbledash-backup

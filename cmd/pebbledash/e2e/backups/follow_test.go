@@ -206,7 +206,9 @@ func TestGapsAndLines(t *testing.T) {
 	}
 	spans = r.WaitFor(t, last)
 	require.NotEqual(t, spans[0].Line, spans[len(spans)-1].Line)
-	require.Contains(t, r.Run(t, "restore", "--at=now", "-n", "shop"), "yellow")
+	_, err = r.Try(t.Context(), "restore", "--at=now", "-n", "shop")
+	require.ErrorContains(t, err, "choose one with --line")
+	require.Contains(t, r.Run(t, "restore", "--at=now", "--line="+spans[len(spans)-1].Line, "-n", "shop"), "yellow")
 	require.Contains(t, r.Run(t, "restore", "--at=now", "--line="+spans[0].Line, "-n", "shop"), "white")
 	r.Run(t, "verify")
 	for path, want := range map[string]string{"/metrics": "pebbledash_backup_gaps_total 2\n", "/readyz": "ok"} {

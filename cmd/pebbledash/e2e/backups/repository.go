@@ -46,10 +46,10 @@ func (r Repository) At(endpoint string) Repository {
 	return Repository{r.Program, append(slices.Clone(r.Flags), "--s3-endpoint="+endpoint)}
 }
 
-// Command returns a command that runs "pebbledash backup" with args. [Env] is its whole environment.
+// Command returns a command that runs "pebbledash backup" with args. It inherits no environment.
 func (r Repository) Command(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, r.Program, slices.Concat([]string{"backup"}, args, r.Flags)...)
-	cmd.Env = Env()
+	cmd.Env = append(Env(), "PEBBLEDASH_ALLOW_UNENCRYPTED=true") // Older releases would refuse the flag.
 	return cmd
 }
 

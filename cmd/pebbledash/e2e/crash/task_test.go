@@ -101,7 +101,7 @@ func (s *session) repository() string {
 
 // backup adds a backup to the session's repository.
 func (s *session) backup(ctx context.Context) error {
-	out, err := exec.CommandContext(ctx, target.Path, "backup", "create", "--full",
+	out, err := exec.CommandContext(ctx, target.Path, "backup", "create", "--full", "--allow-unencrypted",
 		"--repository="+s.repository(), "--endpoints="+s.server.Endpoint()).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("%w: %s", err, out)

@@ -559,7 +559,7 @@ func (s *session) repository() string { return filepath.Join(s.folder, "reposito
 func (s *session) backup(ctx context.Context, m *member) error {
 	ctx, cancel := m.srv.WhileRunning(ctx)
 	defer cancel()
-	out, err := exec.CommandContext(ctx, s.program, "backup", "create", "--full",
+	out, err := exec.CommandContext(ctx, s.program, "backup", "create", "--allow-unencrypted", "--full",
 		"--repository="+s.repository(), "--endpoints="+s.clientURL(m)).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("%w: %s", err, out)

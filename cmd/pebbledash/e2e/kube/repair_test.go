@@ -107,7 +107,7 @@ func (c *cluster) harmAndAwaitRepair(t *testing.T, m *storeMember, wipe bool) ti
 	} else {
 		server.Damage(t, dir+"/member/state/*.blob", 100)
 		// Requests may find the blocks in a cache. A backup reads the files.
-		args := append([]string{"backup", "create", "--repository=" + t.TempDir()}, c.memberFlags(c.memberIndex(m))...)
+		args := append([]string{"backup", "create", "--allow-unencrypted", "--repository=" + t.TempDir()}, c.memberFlags(c.memberIndex(m))...)
 		out, err := exec.CommandContext(t.Context(), c.bin.store, args...).CombinedOutput()
 		require.Error(t, err, "%s", out)
 	}

@@ -152,7 +152,8 @@ func TestReadingCommands(t *testing.T) {
 	m.awaitInStep(s)
 	repository := "--repository=" + filepath.Join(t.TempDir(), "backups")
 	scratch := "--scratch-dir=" + t.TempDir()
-	follow := exec.Command(target.Path, "backup", "follow", repository, scratch, "--interval=100ms", "--endpoints="+m.clientURL)
+	follow := exec.Command(target.Path, "backup", "follow", "--allow-unencrypted",
+		repository, scratch, "--interval=100ms", "--endpoints="+m.clientURL)
 	server.RunProgram(t, follow, filepath.Join(t.TempDir(), "follow.log"))
 	await(t, "the first backup", func(context.Context) error {
 		return errorOf(try(t, target.Path, "backup", "restore", "latest", "--dry-run", repository, scratch))

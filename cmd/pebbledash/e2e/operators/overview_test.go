@@ -62,7 +62,8 @@ func TestOverviewOfAllMembers(t *testing.T) {
 	require.NoError(t, err)
 	await(" ago</span>")
 
-	follow := exec.Command(target.Path, "backup", "follow", "--endpoints="+last.Endpoint(), "--repository="+filepath.Join(t.TempDir(), "backups"), "--interval=200ms")
+	follow := exec.Command(target.Path, "backup", "follow", "--allow-unencrypted",
+		"--endpoints="+last.Endpoint(), "--repository="+filepath.Join(t.TempDir(), "backups"), "--interval=200ms")
 	require.NoError(t, follow.Start())
 	t.Cleanup(func() {
 		require.NoError(t, follow.Process.Kill())

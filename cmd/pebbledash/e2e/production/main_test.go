@@ -73,7 +73,7 @@ func (m *member) compact() {
 // try runs a command of the program against the member, and returns all its output.
 func (m *member) try(args ...string) (string, error) {
 	cmd := exec.CommandContext(m.t.Context(), target.Path, args...)
-	cmd.Env = []string{"ETCDCTL_ENDPOINTS=" + m.Endpoint()}
+	cmd.Env = []string{"ETCDCTL_ENDPOINTS=" + m.Endpoint(), "PEBBLEDASH_ALLOW_UNENCRYPTED=true"}
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }

@@ -68,7 +68,7 @@ func TestFilesArePrivate(t *testing.T) {
 	require.NoError(t, os.Chmod(data, 0o755)) // the mode that the kubelet uses
 	m := start(t, nil, server.Config{Binary: program, DataDir: data})
 	m.put(t, "k", "v")
-	run(t, program, "backup", "create", "--repository="+made+"/backups", "--endpoints="+m.Endpoint())
+	run(t, program, "backup", "create", "--allow-unencrypted", "--repository="+made+"/backups", "--endpoints="+m.Endpoint())
 	run(t, program, "backup", "restore", "latest", "--repository="+made+"/backups", "--data-dir="+made+"/restored")
 	require.NoError(t, m.Kill())
 	require.DirExists(t, data+"/member/history")

@@ -44,9 +44,9 @@ func commandModes() map[string][]mode {
 		verify  = repositoryFlagNames + "scratch-dir against-cluster "
 	)
 	return map[string][]mode{
-		"backup create": {{uses: repositoryFlagNames + connect.ClientFlagNames + "full quick max-reuse-age write-out"}},
+		"backup create": {{uses: repositoryFlagNames + connect.ClientFlagNames + "allow-unencrypted full quick max-reuse-age write-out"}},
 		"backup follow": {{uses: repositoryFlagNames + connect.ClientFlagNames + keepFlagNames +
-			"keep-other-lines interval incremental-every full-every max-reuse-age rehearse-every scratch-dir listen-metrics"}},
+			"allow-unencrypted keep-other-lines interval incremental-every full-every max-reuse-age rehearse-every scratch-dir listen-metrics"}},
 		"backup keygen": {{uses: "writer"}},
 		"backup prune": {
 			{when: keepFlagNames, uses: prune + "keep-other-lines"},
@@ -65,7 +65,7 @@ func commandModes() map[string][]mode {
 		},
 		// Variables also decide how these two commands connect. See historycmd.historyFlags.checkConnection and historycmd.purgeRun.run.
 		"history apply": {{uses: connect.ClientFlagNames + selectionFlagNames +
-			"kubeconfig context consistency at selector managers dry-run skip-encrypted skip-cluster-check yes"}},
+			"kubeconfig context consistency at selector managers dry-run skip-encrypted skip-missing skip-cluster-check yes"}},
 		"history purge": {{uses: connect.ClientFlagNames + selectionFlagNames + repositoryFlagNames + "dry-run allow-unmatched yes"}},
 
 		"members recover": {{uses: "dry-run"}},

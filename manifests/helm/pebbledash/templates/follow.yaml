@@ -34,6 +34,9 @@ spec:
             - --key=/etc/pebbledash/client/tls.key
             - --listen-metrics=0.0.0.0:2384
             {{- include "pebbledash.repository.args" .Values.backup | nindent 12 }}
+            {{- if .Values.backup.allowUnencrypted }}
+            - --allow-unencrypted
+            {{- end }}
             {{- range .Values.backup.follow.extraArgs }}
             - {{ quote . }}
             {{- end }}

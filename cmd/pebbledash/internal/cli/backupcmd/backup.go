@@ -4,13 +4,11 @@ import (
 	"errors"
 	"io"
 	"os"
-	"path/filepath"
 
 	"github.com/spf13/cobra"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/storage/backup"
-	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
 // NewBackup returns the command "backup".
@@ -66,16 +64,4 @@ func writeKeyFile(path, content string) error {
 		_, err := io.WriteString(out, content)
 		return err
 	})
-}
-
-// writeNewFile durably creates a file that only its owner can read. After a failure it removes the file.
-func writeNewFile(path string, write func(io.Writer) error) error {
-	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
-		return err
-	}
-	if err := errors.Join(write(file), file.Sync(), file.Close(), engine.SyncDir(engine.OSFS(), filepath.Dir(path))); err != nil {
-		return errors.Join(err, os.Remove(path))
-	}
-	return nil
 }

@@ -24,7 +24,7 @@ func newBackupCreate(environ []string) *cobra.Command {
 	cmd := subcommand.New("create", "Add a backup of a running cluster to a repository")
 	cmd.Long = `Adds a backup to a repository, and creates the repository if needed. The backup contains the whole
 store at one revision, including all writes that were acknowledged before the backup began. It
-does not block writes.
+does not block writes. A new repository needs --encryption-key-file, or --allow-unencrypted.
 
 If the cluster continues an earlier backup, even after a compaction, the new one is incremental: it
 stores only the changed keys. Once the incremental backups add up to the size of the last full
@@ -34,6 +34,7 @@ The command reads back the stored files on which the backup builds. It uploads n
 those that are lost, damaged, archived, too old, or encrypted with an older key.`
 	cmd.Args = subcommand.NoArguments
 	repoFlags := connect.AddRepositoryFlags(cmd, environ)
+	repoFlags.AddCreationFlags()
 	full := cmd.Flags().Bool("full", false, "Take a full backup. Files that are already in the repository are not transferred again.")
 	quick := cmd.Flags().Bool("quick", false, "For an incremental backup, check only the sizes, times and storage classes of "+
 		"the stored files, instead of reading them.")

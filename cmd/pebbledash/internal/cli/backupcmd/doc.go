@@ -12,6 +12,7 @@
 //	restore.go        "backup restore"
 //	plane.go          finds a control plane in a restored backup
 //	verify.go         "backup verify", and scratch directories
+//	newfile.go        writes a file that appears only when it is complete
 //	restore_flags.go  the flags of both restore commands that describe the new member
 //	skipexisting.go   --skip-existing of both restore commands, and its staging directory
 package backupcmd

@@ -35,13 +35,17 @@ change between backups. It deletes old backups unless a --keep flag retains them
 flags are 0, it deletes nothing. It retries after any failure, and keeps all its state in the
 repository. It also rehearses a restore on a schedule; see "backup rehearse".
 
+The repository records the --keep flags. If one is absent, its recorded value or its default
+applies, whichever keeps more. A new repository needs --encryption-key-file, or --allow-unencrypted.
+
 List all members in --endpoints. If authentication is enabled, only root may run this command.`
 	cmd.Args = subcommand.NoArguments
 	repoFlags := connect.AddRepositoryFlags(cmd, environ)
+	repoFlags.AddCreationFlags()
 	fs := cmd.Flags()
 	var client connect.ClientFlags
 	client.Add(fs)
-	cfg := backupclient.FollowConfig{Clock: clock.Real{}, Retention: backup.Retention{Within: 24 * time.Hour, Hourly: 48, Daily: 7, Weekly: 4}}
+	cfg := backupclient.FollowConfig{Clock: clock.Real{}, Retention: backup.DefaultPolicy().Retention}
 	fs.DurationVar(&cfg.Interval, "interval", 2*time.Second, "Time between uploads of changes. If the cluster is lost, "+
 		"you lose about one interval of writes.")
 	fs.DurationVar(&cfg.IncrementalEvery, "incremental-every", time.Hour, "Interval between backups. A restore replays "+
@@ -63,6 +67,7 @@ List all members in --endpoints. If authentication is enabled, only root may run
 		if min(cfg.MaxReuseAge, cfg.RehearseEvery) < 0 {
 			return subcommand.UsageError{Err: errors.New("--max-reuse-age and --rehearse-every must not be negative")}
 		}
+		markUnstated(fs, &cfg.Retention, &cfg.OtherLines)
 		cfg.ScratchDir = *scratch
 		if cfg.Repository, err = repoFlags.Config(); err != nil {
 			return err

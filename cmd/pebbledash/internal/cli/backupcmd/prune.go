@@ -26,7 +26,21 @@ func addRetentionFlags(fs *pflag.FlagSet, r *backup.Retention, otherLines *time.
 	fs.IntVar(&r.Daily, "keep-daily", r.Daily, "Number of daily backups to keep (the last backup of each day).")
 	fs.IntVar(&r.Weekly, "keep-weekly", r.Weekly, "Keep one backup for each of this many weeks.")
 	fs.DurationVar(otherLines, "keep-other-lines", backup.DefaultOtherLines, "How long a backup line must go without a backup "+
-		"before the other --keep flags count its backups together with those of a later line.")
+		"before the other --keep flags count its backups together with those of a later, restored cluster.")
+}
+
+// markUnstated sets the values of the absent --keep flags to [backup.Unstated].
+func markUnstated(fs *pflag.FlagSet, r *backup.Retention, otherLines *time.Duration) {
+	for name, count := range map[string]*int{"keep": &r.Last, "keep-hourly": &r.Hourly, "keep-daily": &r.Daily, "keep-weekly": &r.Weekly} {
+		if !fs.Changed(name) {
+			*count = backup.Unstated
+		}
+	}
+	for name, period := range map[string]*time.Duration{"keep-within": &r.Within, "keep-other-lines": otherLines} {
+		if !fs.Changed(name) {
+			*period = backup.Unstated
+		}
+	}
 }
 
 func newBackupPrune(environ []string) *cobra.Command {
@@ -36,8 +50,9 @@ remaining backup needs. It always keeps the newest backup, and the one that "res
 use. --keep-hourly, --keep-daily and --keep-weekly count only the hours, days and weeks that have a
 backup.
 
-The backups of clusters that ran at the same time are counted separately. To delete those of a
-discarded copy, use --discard-line. While a backup cannot be read, nothing is deleted.`
+The backups of clusters that ran at the same time are counted separately, and so are those of a
+cluster that was founded empty. To delete those of a discarded cluster, use --discard-line. While a
+backup cannot be read, nothing is deleted.`
 	cmd.Args = subcommand.NoArguments
 	repoFlags := connect.AddRepositoryFlags(cmd, environ)
 	var opts backup.PruneOptions
@@ -64,6 +79,13 @@ discarded copy, use --discard-line. While a backup cannot be read, nothing is de
 			_, err = fmt.Fprintln(cmd.OutOrStdout(), "the repository has no backup, so nothing was removed; "+
 				"to delete the files of a failed first backup, empty the repository by hand")
 			return err
+		}
+		if !cmd.Flags().Changed("keep-other-lines") {
+			recorded, err := r.Complete(cmd.Context(), backup.Policy{OtherLines: backup.Unstated}, "")
+			if err != nil {
+				return err
+			}
+			opts.OtherLines = max(opts.OtherLines, recorded.OtherLines)
 		}
 		p, err := connect.WhileInUse(cmd.Context(), cmd.ErrOrStderr(), func(ctx context.Context) (backup.PruneResult, error) {
 			return r.PruneWith(ctx, opts)

@@ -1,6 +1,9 @@
 package backupcmd
 
 import (
+	"errors"
+	"fmt"
+
 	"github.com/spf13/cobra"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/connect"
@@ -20,22 +23,38 @@ on a schedule, on a machine that has the private key.`
 	cmd.Args = subcommand.NoArguments
 	repoFlags := connect.AddRepositoryFlags(cmd, environ)
 	scratch := scratchFlag(cmd)
-	line := cmd.Flags().String("line", "", "Backup line to rehearse, if several clusters have written to the repository.")
+	line := cmd.Flags().String("line", "", "Backup line to rehearse. By default, each line that a restore might mean is rehearsed.")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		return repoFlags.ReadData(cmd.Context(), func(_ *backup.Repository, c *backup.Catalog) error {
-			p, err := c.Newest(*line)
-			if err != nil {
-				return err
+			_, err := c.Newest(*line)
+			choice, ok := errors.AsType[*backup.AmbiguousError](err)
+			if !ok {
+				return rehearseLine(cmd, c, *line, *scratch)
 			}
-			return WithScratch(cmd, *scratch, p.Bytes(), func(s backup.Scratch, bar *display.Progress) error {
-				v, err := c.Rehearse(cmd.Context(), p.Line, s)
-				if err == nil {
-					bar.Line.Erase()
-					writeVerifyResult(cmd.OutOrStdout(), v)
+			var failures []error
+			for _, l := range choice.Lines {
+				fmt.Fprintf(cmd.OutOrStdout(), "line %s:\n", l.Name)
+				if err := rehearseLine(cmd, c, l.Name, *scratch); err != nil {
+					failures = append(failures, fmt.Errorf("line %s: %w", l.Name, err))
 				}
-				return err
-			})
+			}
+			return errors.Join(failures...)
 		})
 	}
 	return cmd
+}
+
+func rehearseLine(cmd *cobra.Command, c *backup.Catalog, line, scratch string) error {
+	p, err := c.Newest(line)
+	if err != nil {
+		return err
+	}
+	return WithScratch(cmd, scratch, p.Bytes(), func(s backup.Scratch, bar *display.Progress) error {
+		v, err := c.Rehearse(cmd.Context(), p.Line, s)
+		if err == nil {
+			bar.Line.Erase()
+			writeVerifyResult(cmd.OutOrStdout(), v)
+		}
+		return err
+	})
 }

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"time"
 
@@ -35,7 +34,8 @@ func newBackupRestore(environ []string, version string) *cobra.Command {
 	cmd := subcommand.New("restore --at=MOMENT | <ID> | latest", "Restore a backup or a point in time into a data directory for a new cluster")
 	cmd.Long = `Creates a data directory for a member of a new cluster. The new cluster has the backup's keys
 (with their revisions and history), leases, users, roles, quotas and raft groups. "latest" restores
-the newest moment; it works only if all backups in the repository are from the same cluster.
+the newest moment. If several backup lines might be meant, the command shows what each holds, and
+asks for --line.
 
 If the cluster has several members, restore each one to the same revision, absolute time or backup
 ID, with the same --initial-cluster and --initial-cluster-token. Do not use a relative time such
@@ -56,7 +56,7 @@ the same moment. If there are none, it names the nearest moments that can be res
 	f := backupRestoreFlags{restoreFlags: restoreFlags{version: version}, scratch: scratchFlag(cmd)}
 	f.add(fs)
 	fs.StringVar(&f.at, "at", "", "Moment: "+historyclient.MomentHelp+". \"now\" means the newest moment in the repository.")
-	fs.StringVar(&f.line, "line", "", "Backup line to restore from, if more than one covers the moment given by --at. "+
+	fs.StringVar(&f.line, "line", "", "Backup line to restore from, if more than one might be meant. "+
 		"A line is one unbroken sequence of revisions; \"backup list\" shows the lines.")
 	fs.StringVarP(&f.namespace, "namespace", "n", "", "Print the objects in this namespace as manifests, instead of "+
 		"creating a data directory.")
@@ -86,10 +86,17 @@ the same moment. If there are none, it names the nearest moments that can be res
 		}
 		return repoFlags.ReadData(cmd.Context(), func(r *backup.Repository, c *backup.Catalog) error {
 			p, err := f.plan(cmd, c, args, at)
+			if choice, ok := errors.AsType[*backup.AmbiguousError](err); ok {
+				// Without a scratch directory, the error still shows each line's size.
+				_ = WithScratch(cmd, *f.scratch, 0, func(s backup.Scratch, _ *display.Progress) error {
+					choice.CountKeys(cmd.Context(), r, s)
+					return nil
+				})
+			}
 			if err != nil {
 				return err
 			}
-			warnOfAlternatives(cmd.ErrOrStderr(), c, p, f.line == "" && (historyclient.IsNow(f.at) || slices.Contains(args, backup.Latest)))
+			warnOfAlternatives(cmd.ErrOrStderr(), c, p)
 			if f.dryRun {
 				return printReadable(cmd, c, p)
 			}
@@ -119,15 +126,11 @@ func (f *backupRestoreFlags) plan(cmd *cobra.Command, c *backup.Catalog, args []
 }
 
 // warnOfAlternatives names the backups that the choice of p has passed over, and that the user might have meant.
-func warnOfAlternatives(out io.Writer, c *backup.Catalog, p *backup.Plan, isImplicit bool) {
+func warnOfAlternatives(out io.Writer, c *backup.Catalog, p *backup.Plan) {
 	for _, id := range c.IDs {
 		if err := c.Damaged[id]; err != nil && id > p.Backup.ID {
 			fmt.Fprintf(out, "warning: ignoring a later backup: %v\n", err)
 		}
-	}
-	if isImplicit && slices.ContainsFunc(c.Backups, func(m *backup.Manifest) bool { return m.Line != p.Backup.Line }) {
-		fmt.Fprintf(out, "warning: the repository has several backup lines; using the newest, %s of cluster %s (see \"pebbledash backup list\")\n",
-			p.Line, p.Backup.ClusterID)
 	}
 }
 

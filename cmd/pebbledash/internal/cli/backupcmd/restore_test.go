@@ -20,7 +20,7 @@ func TestBackupBumpTooHigh(t *testing.T) {
 	create := newBackupCreate(nil)
 	create.SetOut(io.Discard)
 	create.SetErr(io.Discard)
-	create.SetArgs([]string{"--endpoints=" + addr, "--repository=" + dir})
+	create.SetArgs([]string{"--endpoints=" + addr, "--repository=" + dir, "--allow-unencrypted"})
 	require.NoError(t, create.ExecuteContext(t.Context()))
 	r, err := backup.Open(t.Context(), backup.Config{Dir: dir})
 	require.NoError(t, err)

@@ -21,8 +21,8 @@ import (
 )
 
 func scratchFlag(cmd *cobra.Command) *string {
-	return cmd.Flags().String("scratch-dir", "", "Directory with room for a temporary, unencrypted copy of the store. "+
-		"If the command is killed, the copy stays there in pebbledash-* until the next run. (default $TMPDIR)")
+	return cmd.Flags().String("scratch-dir", "", "Directory with room for a temporary copy of the store. "+
+		"Only the running command can decrypt the copy. (default $TMPDIR)")
 }
 
 // WithScratch calls fn with a private temporary directory in parent, and a progress bar for totalBytes.
@@ -94,6 +94,10 @@ func verifyBackups(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, 
 			continue
 		}
 		p, err := c.Find(id)
+		if errors.As(err, new(*backup.AmbiguousError)) {
+			return fmt.Errorf("%q is ambiguous, because the repository has several backup lines: give the IDs that "+
+				"\"pebbledash backup list\" shows, or none to verify all backups", id)
+		}
 		if err != nil {
 			return err
 		}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -25,6 +26,7 @@ type RepositoryFlags struct {
 	s3Endpoint, s3Region, s3CAFile  string
 	s3SSE, s3KMSKeyID               string
 	s3PathStyle, s3VirtualHostStyle bool
+	allowUnencrypted                bool
 }
 
 // AddRepositoryFlags registers the flags with cmd.
@@ -48,6 +50,30 @@ func AddRepositoryFlags(cmd *cobra.Command, environ []string) *RepositoryFlags {
 	return f
 }
 
+const (
+	allowUnencryptedFlag = "allow-unencrypted"
+	allowUnencryptedEnv  = "PEBBLEDASH_ALLOW_UNENCRYPTED"
+)
+
+// AddCreationFlags registers the flags of a command that may create the repository.
+func (f *RepositoryFlags) AddCreationFlags() {
+	f.cmd.Flags().BoolVar(&f.allowUnencrypted, allowUnencryptedFlag, false, "Create the repository even without --encryption-key-file. "+
+		"Anybody who can read its files can then read all Secrets. [$"+allowUnencryptedEnv+"]")
+}
+
+// requiresKey reports whether a new repository needs a key.
+func (f *RepositoryFlags) requiresKey() (bool, error) {
+	value := f.Getenv(allowUnencryptedEnv)
+	if value == "" || f.cmd.Flags().Changed(allowUnencryptedFlag) {
+		return !f.allowUnencrypted, nil
+	}
+	isAllowed, err := strconv.ParseBool(value)
+	if err != nil {
+		return true, subcommand.UsageError{Err: fmt.Errorf("$%s must be true or false, not %q", allowUnencryptedEnv, value)}
+	}
+	return !isAllowed, nil
+}
+
 // Getenv returns the value of an environment variable.
 func (f *RepositoryFlags) Getenv(name string) string {
 	value, _ := subcommand.LookupEnv(f.environ, name)
@@ -56,6 +82,9 @@ func (f *RepositoryFlags) Getenv(name string) string {
 
 // Config returns the configuration of the repository.
 func (f *RepositoryFlags) Config() (cfg backup.Config, err error) {
+	if cfg.RequireKey, err = f.requiresKey(); err != nil {
+		return cfg, err
+	}
 	if path := cmp.Or(f.keyFile, f.Getenv("PEBBLEDASH_ENCRYPTION_KEY_FILE")); path != "" {
 		if cfg.Key, err = readBackupKey(path); err != nil {
 			return cfg, subcommand.ConfigError{Err: fmt.Errorf("--encryption-key-file: %w", err)}
