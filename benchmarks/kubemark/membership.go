@@ -105,14 +105,16 @@ func (s *store) restoreSnapshot(ctx context.Context, file string) error {
 		if err := os.Mkdir(m.data, 0o700); err != nil {
 			return err
 		}
-		binary := s.binaries["etcdutl"]
-		if s.name == storePebbledash {
-			binary = m.binary
+		binary := m.binary
+		args := []string{
+			"snapshot", "restore", file, "--name=" + memberName(i), "--data-dir=" + dataDir(m.data),
+			"--initial-cluster=" + initialCluster(0, len(s.members)), "--initial-advertise-peer-urls=" + memberURL(peerPort, i),
 		}
-		if _, err := tool(ctx, binary, "snapshot", "restore", file,
-			"--name="+memberName(i), "--data-dir="+dataDir(m.data), "--initial-cluster="+initialCluster(0, len(s.members)),
-			"--initial-advertise-peer-urls="+memberURL(peerPort, i),
-			"--bump-revision=1000000000", "--mark-compacted"); err != nil {
+		if s.name != storePebbledash {
+			binary = s.binaries["etcdutl"]
+			args = append(args, "--bump-revision=1000000000", "--mark-compacted")
+		}
+		if _, err := tool(ctx, binary, args...); err != nil {
 			return err
 		}
 	}

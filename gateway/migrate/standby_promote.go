@@ -49,14 +49,18 @@ func (s *Standby) Promote(ctx context.Context, r *migrationpb.PromoteRequest) (*
 		return refuse("it has no complete copy of the source; promote an earlier copy, or restore a backup")
 	}
 	st := s.Status(ctx)
-	if r.BumpRevision <= 0 || r.BumpRevision > mvcc.MaxImportedRevision-st.SourceRevision {
+	if r.BumpRevision < 0 || r.BumpRevision > mvcc.MaxImportedRevision-st.SourceRevision {
 		return refuse("--bump-revision must be between 1 and %d", mvcc.MaxImportedRevision-st.SourceRevision)
 	}
 	if r.DryRun {
 		return st, nil
 	}
+	revision := st.SourceRevision + r.BumpRevision
+	if r.BumpRevision == 0 {
+		revision = mvcc.RevisionAbove(max(st.SourceRevision, st.Revision), s.cfg.Clock.Now())
+	}
 	err = s.dir.update(func(n *standbyNotes) {
-		n.PromoteTo = st.SourceRevision + r.BumpRevision
+		n.PromoteTo = revision
 		n.MoveTo = ""
 	})
 	if err != nil {

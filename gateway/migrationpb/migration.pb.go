@@ -1269,7 +1269,7 @@ func (x *Comparison) GetSourceHash() uint32 {
 
 type PromoteRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// bump_revision is added to the highest revision that the source is known to have given.
+	// bump_revision is added to the highest revision that the source is known to have given. With 0, the clock decides.
 	BumpRevision int64 `protobuf:"varint,1,opt,name=bump_revision,json=bumpRevision,proto3" json:"bump_revision,omitempty"`
 	// dry_run only makes the checks.
 	DryRun        bool `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`

@@ -16,6 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/etcddir"
 	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
@@ -83,6 +84,12 @@ func (c *converter) stage(fill func() (build, error)) error {
 			}
 			return member.AdoptState(f.staged(), id, b.ID, member.RestoreResult{Revision: b.Revision, Compacted: b.Compacted}, c.cfg.Member.Version)
 		},
+		func() error {
+			if c.mayLackWrites(b) {
+				return member.RequestRaise(f.staged())
+			}
+			return nil
+		},
 		f.checkSpare,
 		func() error { return writeJSON(f.path(convertingName, planName), b) },
 	)
@@ -91,6 +98,13 @@ func (c *converter) stage(fill func() (build, error)) error {
 		c.publish()
 	}
 	return err
+}
+
+// mayLackWrites reports whether clients may have seen later revisions than b has. Data on which no etcd was ever elected
+// comes from "etcdutl snapshot restore", or else from a revert, which loses nothing.
+func (c *converter) mayLackWrites(b build) bool {
+	isRestored := b.Last.Term == 1 && b.Revision > mvcc.FirstRevision && !exists(c.folder.path(leftName))
+	return isRestored || (c.cfg.Member.ForceNewCluster && len(c.etcd.Cluster.Members) > 1)
 }
 
 // importEtcd converts the content for which this member has voted.

@@ -38,6 +38,11 @@ type Mirror struct {
 	Compact int64
 }
 
+// RaiseTo returns the request that raises the revision to the given one, and compacts it.
+func RaiseTo(revision int64) *Mirror {
+	return &Mirror{After: mvcc.FirstRevision, Revisions: []MirrorRevision{{Revision: revision}}, Compact: revision}
+}
+
 // MirrorRevision is one revision of the source cluster. If it has no changes, it only advances this cluster's revision.
 type MirrorRevision struct {
 	Revision int64

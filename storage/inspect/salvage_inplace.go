@@ -14,6 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/internal/bootstrap"
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
@@ -29,12 +30,9 @@ type InPlaceConfig struct {
 	Report func(kind Finding, text string)
 }
 
-// InPlaceBump is added to the revision. Clients may have seen the lost writes, and must drop their caches.
-const InPlaceBump = 1_000_000_000
-
-// SalvageInPlace replaces a stopped member's store with all that can be read from it. The member keeps its IDs. The result
-// is the new revision, and the folder that has the old files. If the call is interrupted, the member refuses to start
-// until a second call has finished the work.
+// SalvageInPlace replaces a stopped member's store with all that can be read from it. The member keeps its IDs, and raises
+// the revision when it starts. The result is the salvaged revision, and the folder that has the old files. If the call is
+// interrupted, the member refuses to start until a second call has finished the work.
 func SalvageInPlace(ctx context.Context, cfg InPlaceConfig) (revision int64, aside string, err error) {
 	place := datadir.Config{DataDir: cfg.DataDir, WALDir: cfg.WALDir}
 	facts := datadir.Survey(place)
@@ -72,7 +70,7 @@ func SalvageInPlace(ctx context.Context, cfg InPlaceConfig) (revision int64, asi
 	if err := dir.WriteRecord(record); err != nil {
 		return 0, "", errors.Join(err, file.Close())
 	}
-	restore := bootstrap.RestoreConfig{File: file, BumpRevision: InPlaceBump, Version: cfg.Version, Logger: slog.New(slog.DiscardHandler)}
+	restore := bootstrap.RestoreConfig{File: file, RaiseAbove: mvcc.FirstRevision, Version: cfg.Version, Logger: slog.New(slog.DiscardHandler)}
 	res, err := bootstrap.RestoreInPlace(ctx, restore, dir, *record.Salvaged)
 	if err != nil {
 		return 0, "", fmt.Errorf("%w; run this command again", err) // The file may still be in use.

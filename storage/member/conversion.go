@@ -43,6 +43,15 @@ func AdoptState(dir string, id Identity, conversion uint64, state RestoreResult,
 	return d.Initialize(id, identity.Cluster{Origin: o, Formats: group.NewestFormats}, createdBy)
 }
 
+// RequestRaise makes the cluster raise its revision before it serves, because etcd may have given later ones. dir is as in AdoptState.
+func RequestRaise(dir string) error {
+	d, err := datadir.New(DataDirConfig{Dir: dir})
+	if err != nil {
+		return err
+	}
+	return d.RequestRaise(0)
+}
+
 // conversionOf returns the ID of the conversion with which the cluster began, or 0.
 func conversionOf(o identity.Origin) uint64 {
 	text, isConverted := strings.CutPrefix(o.Source, convertedSource)

@@ -37,6 +37,7 @@
 //	guarded.go     connects the running member to storage/internal/guard
 //	join.go        describes the cluster to a starting member, connects one that has joined, and replaces one
 //	force.go       --force-new-cluster
+//	raise.go       revisionRaise: raises the revision after a restore, or another loss of writes
 //	readiness.go   readiness: when a starting member can serve
 //	publisher.go   publisher: stores a starting member's name, client URLs and path in the member list
 //	conversion.go  what storage/convert needs to make a directory from etcd's, and to give it back

@@ -65,6 +65,10 @@ func (m *Member) forceNewCluster(ctx context.Context) (former []uint64, err erro
 		m.cfg.Logger.Warn("--force-new-cluster has no effect, because the cluster has no other members; remove the flag")
 		return nil, nil
 	}
+	// The other members may have had later writes.
+	if err := m.dir.RequestRaise(0); err != nil {
+		return nil, err
+	}
 	// Change the core group last. Otherwise this member could make itself the sequencer before all groups are changed.
 	for i, r := range slices.Backward(m.replicas.All) {
 		if len(others[i]) == 0 && abandoned[i] == 0 && !mustRaiseTerm {

@@ -113,7 +113,7 @@ func TestForceNewClusterWithCoreAhead(t *testing.T) {
 			require.NoError(t, err)
 			m := start(t, fs, n.c.routes)
 			defer m.Close()
-			do(t, m, &evaluate.Compact{Revision: m.Revision()})
+			do(t, m, &evaluate.Compact{Revision: do(t, m, &evaluate.Put{Key: []byte("k")}).Revision})
 			_, _ = m.Do(t.Context(), &evaluate.LeaseRevoke{ID: 7}, evaluate.TableVersion{}) // It may have expired already.
 			require.NotContains(t, strings.Join(allKeys(t, m), "\n"), key)
 		})

@@ -58,7 +58,9 @@ func TestForceNewCluster(t *testing.T) {
 			for i := range 20 {
 				require.Equal(t, fmt.Sprint(i), left.get(fmt.Sprintf("%s/%d", groupKeys[i%4], i)))
 			}
-			require.Equal(t, last+1, left.put(groupKeys[2], "of one"))
+			raised := left.Compacted()
+			require.Greater(t, raised, last+1e9)
+			require.Equal(t, raised+1, left.put(groupKeys[2], "of one"))
 			leases, err := left.Leases(t.Context())
 			require.NoError(t, err)
 			require.Equal(t, []int64{7}, leases)
@@ -73,6 +75,7 @@ func TestForceNewCluster(t *testing.T) {
 				c.open(left)
 				require.Len(t, left.Members(), 1)
 				require.Equal(t, id, left.id())
+				require.Equal(t, raised, left.Compacted())
 			}
 
 			// The old members are refused, and new ones can join.
@@ -153,13 +156,14 @@ func TestForceNewClusterIgnoresRunningMembers(t *testing.T) {
 	c.requireSameData()
 	left.close()
 	leader.put("k", "lost")
-	leader.put("k", "lost too")
+	lost := leader.put("k", "lost too")
 
 	force.Store(left)
 	c.open(left)
-	require.Equal(t, last, left.Revision(), "the member must not show the revisions of lost writes")
+	require.Equal(t, "of three", left.get("k"))
+	require.Greater(t, left.Compacted(), lost, "the member must not show the revisions of lost writes")
 	require.Positive(t, left.log.count("refused a connection from a member"))
-	require.Equal(t, last+1, left.put("k", "of one"))
+	require.Equal(t, left.Compacted()+1, left.put("k", "of one"))
 	require.Zero(t, left.log.count(groupLagged))
 	require.Error(t, left.Admit(0xabc), "the old cluster may have added members that this member has never heard of")
 }

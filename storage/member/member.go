@@ -89,6 +89,7 @@ type Member struct {
 	fileCheck  *guard.FileCheck
 	recovery   *guard.Recovery
 	permits    *membership.Permits
+	raise      *revisionRaise
 	// concerns holds what is wrong with the directories.
 	concerns []Concern
 

@@ -119,7 +119,7 @@ func (m *Member) recordsChanged(index uint64, tables []string) {
 }
 
 // onEpochBegin is called when this member has become the sequencer.
-func (m *Member) onEpochBegin(uint64) {
+func (m *Member) onEpochBegin(epoch uint64) {
 	err := m.checkNotHalfRestored()
 	if err == nil {
 		err = m.warnIfGroupLagged()
@@ -128,6 +128,11 @@ func (m *Member) onEpochBegin(uint64) {
 		m.env.Fail(err)
 		return
 	}
+	m.raise.beginEpoch(epoch, m.serveEpoch)
+}
+
+// serveEpoch makes this member answer requests as the sequencer.
+func (m *Member) serveEpoch() {
 	m.network.StartSilenceTimers()
 	m.seq.SetLocal(true)
 	// Extend the leases, because clients could not renew them during the election.
@@ -143,6 +148,7 @@ func (m *Member) onEpochBegin(uint64) {
 
 // onEpochEnd is called when this member is no longer the sequencer.
 func (m *Member) onEpochEnd() {
+	m.raise.endEpoch()
 	m.seq.SetLocal(false)
 	m.leases.Demote()
 	m.seq.NotifyChanged()

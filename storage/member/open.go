@@ -131,6 +131,9 @@ func (m *Member) start(ctx context.Context, facts *datadir.Facts) error {
 		return err
 	}
 	m.buildLinks(abandoned)
+	if err := m.loadRaise(); err != nil {
+		return err
+	}
 	m.buildRequestPaths()
 	m.buildClusterParts()
 	m.buildMaintenanceParts(journal)

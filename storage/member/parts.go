@@ -58,6 +58,15 @@ func (m *Member) buildLinks(abandoned []uint64) {
 	m.transport = replication.NewTransport(m.env, m.dir, m.state, m.replicas, m.records, m.network, m.seq, m.cfg.MaxMessageBytes)
 }
 
+// loadRaise builds the part that raises the revision after a loss of writes.
+func (m *Member) loadRaise() (err error) {
+	m.raise = &revisionRaise{
+		env: m.env, dir: m.dir, line: m.replicas.Line, seq: m.seq, compactions: m.compactions, restrictions: m.restrictions,
+	}
+	m.raise.floor, m.raise.isRequested, err = m.dir.ReadRaise()
+	return err
+}
+
 // newPeers returns the transport to the other members, or nil if the member has no peer listeners.
 func (m *Member) newPeers() *peer.Transport {
 	if len(m.cfg.PeerListeners) == 0 {
@@ -97,8 +106,10 @@ func (m *Member) evaluateConfig() evaluate.Config {
 	return evaluate.Config{
 		Leases: m.leases, MinTTL: lease.MinTTL(m.cfg.TickInterval, m.cfg.ElectionTicks),
 		CurrentRevision: m.replicas.Line.Current, Compacted: m.compactions.Decided,
-		Mirroring: m.restrictions.mirroring.Load, CheckVersion: m.records.CheckVersion, Limits: m.formats.Limits, Panicked: m.panicked,
-		Time: func() int64 { return group.Time(m.Formats(), m.cfg.Clock) },
+		CheckVersion: m.records.CheckVersion, Limits: m.formats.Limits, Panicked: m.panicked,
+		// A raise names its revision, as a migration does, and no other write may come before it.
+		Mirroring: func() bool { return m.restrictions.mirroring.Load() || m.raise.isPending() },
+		Time:      func() int64 { return group.Time(m.Formats(), m.cfg.Clock) },
 	}
 }
 
@@ -221,7 +232,7 @@ func (m *Member) newPublisher(home identity.Home) *publisher {
 	home.Arrival = m.cfg.Clock.Now().UnixNano()
 	return &publisher{
 		env: m.env, dir: m.dir, replicas: m.replicas, seq: m.seq, roster: m.roster, gate: m.gate, readiness: m.readiness,
-		reads: m.reads, reconfig: m.reconfig, formats: m.formats, raiser: m.raiser, recovery: m.recovery,
+		reads: m.reads, reconfig: m.reconfig, formats: m.formats, raiser: m.raiser, recovery: m.recovery, raise: m.raise,
 		name: m.cfg.Name, clientURLs: m.cfg.ClientURLs, peerURLs: claim.URLs, home: home,
 	}
 }

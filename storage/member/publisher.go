@@ -30,6 +30,7 @@ type publisher struct {
 	formats   *formats.Tracker
 	raiser    *formats.Raiser
 	recovery  *guard.Recovery
+	raise     *revisionRaise
 	// The member announces name and clientURLs.
 	name       string
 	clientURLs []string
@@ -52,6 +53,7 @@ func (p *publisher) run(ctx context.Context) {
 			return
 		}
 	}
+	p.raise.finish(ctx)
 	p.reconfig.WaitInSync(ctx)
 	p.recovery.Finish(ctx)
 	p.gate.AwaitSummons(ctx)

@@ -89,6 +89,9 @@ func (b *bootstrap) mend(ctx context.Context, v *datadir.Verdict) error {
 			err = b.dir.WriteRecord(record)
 		}
 	}
+	if err == nil && plan.IsBehind {
+		err = b.dir.RequestRaise(0)
+	}
 	if err == nil {
 		err = plan.Apply()
 	}
@@ -101,7 +104,7 @@ func (b *bootstrap) mend(ctx context.Context, v *datadir.Verdict) error {
 		return nil
 	case plan.IsBehind:
 		log.Warn("this directory was copied while its member ran; starting from the moment that its state holds, without "+
-			"any later writes; restart the clients, so that they drop their caches", "old_files", kept)
+			"any later writes", "old_files", kept)
 	default:
 		log.Warn("wrote the raft log anew, and no write is lost; unless this directory is a copy, check the disk", "old_files", kept)
 	}

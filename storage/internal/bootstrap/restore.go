@@ -44,6 +44,9 @@ type RestoreConfig struct {
 	// BumpRevision is added to the backup's revision, and the store is compacted at the resulting revision. The
 	// compaction makes clients discard their caches, which may be newer than the backup.
 	BumpRevision int64
+	// RaiseAbove, if positive, makes the new cluster raise its revision by the clock before it serves, and compact it. The
+	// new revision also exceeds RaiseAbove, which may differ between the members.
+	RaiseAbove int64
 	// MemoryBytes, if set, limits the memory that is spent on restoring a large File faster.
 	MemoryBytes int64
 	// Version is the program's version. The new data directory records it.
@@ -138,7 +141,11 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ RestoreResult, err error
 	if err != nil {
 		return RestoreResult{}, err
 	}
-	if err := dir.WriteOrigin(identity.Origin{Revision: res.Revision, Compacted: res.Compacted, Source: res.source}); err != nil {
+	origin, err := cfg.requestRaise(dir, res)
+	if err != nil {
+		return RestoreResult{}, err
+	}
+	if err := dir.WriteOrigin(origin); err != nil {
 		return RestoreResult{}, err
 	}
 	// Create the VERSION file last, because it marks the data directory as complete.
@@ -148,6 +155,17 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ RestoreResult, err error
 	res.ClusterID = id.ClusterID
 	res.MemberID = id.MemberID
 	return res, nil
+}
+
+// requestRaise notes c.RaiseAbove in dir, and returns the member's origin. Members that disagree about a raise have
+// different origins, and so refuse each other.
+func (c *RestoreConfig) requestRaise(dir *datadir.Dir, res RestoreResult) (identity.Origin, error) {
+	origin := identity.Origin{Revision: res.Revision, Compacted: res.Compacted, Source: res.source}
+	if c.RaiseAbove <= 0 {
+		return origin, nil
+	}
+	origin.Source += ", with a new revision"
+	return origin, dir.RequestRaise(c.RaiseAbove)
 }
 
 // prepareCleanup checks that dir is missing or empty, and returns a function that removes the files of a failed
@@ -368,7 +386,7 @@ func restoreRecords(file *snapshot.File, to *mvcc.Restore) error {
 }
 
 // RestoreInPlace sets aside the store in a locked directory, and makes a new one for the given member. It uses cfg.File,
-// BumpRevision, Version and Logger.
+// RaiseAbove, Version and Logger.
 func RestoreInPlace(ctx context.Context, cfg RestoreConfig, dir *datadir.Dir, id identity.Identity) (res RestoreResult, err error) {
 	if cfg.Routes, err = route.Decode(id.Routes); err != nil {
 		return res, err
@@ -380,6 +398,9 @@ func RestoreInPlace(ctx context.Context, cfg RestoreConfig, dir *datadir.Dir, id
 	if res, err = restoreState(ctx, cfg, dir); err != nil {
 		return res, err
 	}
-	origin := identity.Origin{Revision: res.Revision, Compacted: res.Compacted, Source: res.source}
+	origin, err := cfg.requestRaise(dir, res)
+	if err != nil {
+		return res, err
+	}
 	return res, dir.Initialize(id, identity.Cluster{Origin: origin}, cfg.Version)
 }

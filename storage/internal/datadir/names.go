@@ -13,6 +13,7 @@ const (
 	lockName    = "LOCK"
 	holderName  = "LOCK.pid"
 	originName  = "ORIGIN"
+	raiseName   = "RAISE"
 	peersName   = "PEERS"
 	startedName = "STARTED"
 	markName    = "SYNCED"
@@ -80,7 +81,7 @@ func namesOf(roles role) (names []string) {
 		{keeper, []string{repairName, walDirName, DamagedName, StrayName}},
 		{transient, []string{tempName, lockName, holderName, TempLogFilesName}},
 		{bystander, []string{snapName, walName, signpostName, LostAndFound, FixturesName, RequestName}},
-		{storeFile, []string{originName, peersName, PurgedName, arrivalName, seenName, markName, startedName, versionName}},
+		{storeFile, []string{originName, raiseName, peersName, PurgedName, arrivalName, seenName, markName, startedName, versionName}},
 	} {
 		if row.role&roles != 0 {
 			names = append(names, row.names...)

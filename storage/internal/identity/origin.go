@@ -53,5 +53,5 @@ func (o Origin) Admit(encoded string) error {
 	}
 	return fmt.Errorf("the members were created from different data: the connecting member was created from %s, but the "+
 		"receiving member was created from %s; if the cluster works without one of the two, move that one's data directory away; "+
-		"otherwise restore all members from the same backup or snapshot, with the same --bump-revision", other, o)
+		"otherwise restore all members from the same backup or snapshot, with the same release and flags", other, o)
 }

@@ -27,8 +27,6 @@ const (
 	mirrorCallTimeout = time.Minute
 	// promotionTimeout is how long "mirror promote" waits for the mirror's restart.
 	promotionTimeout = 5 * time.Minute
-	// defaultBumpRevision exceeds several restores of the source, each of which usually adds a billion.
-	defaultBumpRevision = 10_000_000_000
 )
 
 // A mirrorClient connects a command to a mirror.
@@ -156,12 +154,15 @@ may be lost, and asks.
 
 It refuses while a member of the source answers. Make sure that none comes back. If the source still
 works, use "pebbledash migrate finish" instead, which loses nothing.`
-	bump := cmd.Flags().Int64("bump-revision", defaultBumpRevision, "Amount by which the revision is raised. It must exceed the revisions that are lost.")
+	bump := cmd.Flags().Int64("bump-revision", 0, "Raise the revision by this amount, instead of above all that any cluster can have given.")
 	dryRun := cmd.Flags().Bool("dry-run", false, "Only show what may be lost.")
 	yes := cmd.Flags().BoolP("yes", "y", false, "Do not ask.")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if err := client.configure(cmd); err != nil {
 			return err
+		}
+		if *bump == 0 && cmd.Flags().Changed("bump-revision") {
+			return subcommand.UsageError{Err: errors.New("--bump-revision must be at least 1; without the flag, the promotion chooses a safe revision")}
 		}
 		out := cmd.OutOrStdout()
 		st, err := client.promote(cmd.Context(), &migrationpb.PromoteRequest{BumpRevision: *bump, DryRun: true})

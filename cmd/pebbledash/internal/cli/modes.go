@@ -26,10 +26,11 @@ type mode struct {
 const (
 	repositoryFlagNames = " repository" + connect.AccessFlagNames
 	keepFlagNames       = " keep keep-within keep-hourly keep-daily keep-weekly "
-	newMemberFlagNames  = " data-dir wal-dir name initial-cluster initial-cluster-token initial-advertise-peer-urls bump-revision mark-compacted skip-existing "
-	selectionFlagNames  = " namespace all-namespaces etcd-prefix encryption-provider-config "
-	fromFlagNames       = " from from-cacert from-cert from-key from-insecure-skip-tls-verify from-user work-dir "
-	toFlagNames         = " to to-cacert to-cert to-key to-insecure-skip-tls-verify to-user "
+	newMemberFlagNames  = " data-dir wal-dir name initial-cluster initial-cluster-token initial-advertise-peer-urls " +
+		"keep-revisions bump-revision mark-compacted skip-existing "
+	selectionFlagNames = " namespace all-namespaces etcd-prefix encryption-provider-config "
+	fromFlagNames      = " from from-cacert from-cert from-key from-insecure-skip-tls-verify from-user work-dir "
+	toFlagNames        = " to to-cacert to-cert to-key to-insecure-skip-tls-verify to-user "
 
 	// narrowingFlagNames must not be empty. An unset variable of the shell would otherwise widen or change the command's work.
 	narrowingFlagNames = "namespace etcd-prefix selector to-snapshot discard-line writer"

@@ -151,8 +151,7 @@ func (s *Server) Promote(ctx context.Context, revision int64) error {
 	if revision < last {
 		return errors.New("the promotion would lower the revision")
 	}
-	jump := &evaluate.Mirror{After: mvcc.FirstRevision, Revisions: []evaluate.MirrorRevision{{Revision: revision}}, Compact: revision}
-	if _, err := s.Store.Do(ctx, jump, evaluate.TableVersion{}); err != nil {
+	if _, err := s.Store.Do(ctx, evaluate.RaiseTo(revision), evaluate.TableVersion{}); err != nil {
 		return err
 	}
 	end := *m.running

@@ -135,6 +135,7 @@ func restore(cmd *cobra.Command, f *restoreFlags, skipHash bool, path string) er
 	if err != nil {
 		return err // The process is about to exit, so there is no need to close cfg.File.
 	}
+	noteRaise(cmd.ErrOrStderr(), &cfg)
 	_, err = fmt.Fprintf(cmd.OutOrStdout(),
 		"restored %s to %s: member %s of cluster %s, revision %d, compacted at %d, %d versions of keys, %d leases\n",
 		path, f.dataDir, member.FormatID(res.MemberID), member.FormatID(res.ClusterID),

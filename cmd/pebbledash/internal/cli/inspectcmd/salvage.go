@@ -57,7 +57,7 @@ start again. The old files go to member/stray/. The revision jumps, so that clie
 		if err != nil {
 			return err
 		}
-		return report.printf("the member can start, as the only one, at revision %d; the old files and the history are below %s\n",
+		return report.printf("the member can start, as the only one, with the data of revision %d; the old files and the history are below %s\n",
 			revision, aside)
 	}
 	return cmd
@@ -108,6 +108,6 @@ func salvage(ctx context.Context, dir, walDir, path string, report *salvageRepor
 		return err
 	}
 	return report.printf("saved %d keys at revision %d to %s; %s\n"+
-		"restore it with \"pebbledash snapshot restore\", and with --bump-revision and --mark-compacted, so that clients drop their caches\n",
+		"restore it with \"pebbledash snapshot restore\"\n",
 		res.Keys, res.Revision, path, report.outcome)
 }
