@@ -26,6 +26,14 @@ func (l *Line) ClusterID() string { return l.Backups[0].ClusterID }
 // Period returns the times of l's first and last moments. The first moment may have been pruned.
 func (l *Line) Period() (began, ended time.Time) { return l.Backups[0].lineBegan(), l.lastPoint().Time }
 
+// GreatestRevision returns the greatest revision that any line has reached.
+func (c *Catalog) GreatestRevision() (revision int64) {
+	for _, l := range c.Lines {
+		revision = max(revision, l.lastPoint().Revision)
+	}
+	return revision
+}
+
 // lastPoint returns the end of l's last backup or segment, whether or not it can be restored.
 func (l *Line) lastPoint() Point {
 	end := l.Backups[len(l.Backups)-1].Point()

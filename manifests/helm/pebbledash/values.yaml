@@ -157,6 +157,6 @@ restore:
   encryptionKeySecret: ""
   # The line to restore from, as "pebbledash backup list" shows it, if the restore's log asks for one.
   line: ""
-  # Added to the revision, so that clients that keep running do not see it go back. Double it if you
-  # restore the old cluster's data a second time: clients have seen the revisions of the first restore.
-  bumpRevision: 1000000000
+  # The new cluster raises its revision above all that the old one can have given. If this is not 0, it adds exactly this
+  # amount instead.
+  bumpRevision: 0

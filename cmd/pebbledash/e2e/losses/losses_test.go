@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"os/exec"
 	"slices"
 	"strconv"
 	"testing"
@@ -83,10 +84,10 @@ func TestSequences(t *testing.T) {
 				if w.rng.IntN(3) == 0 {
 					name = names[w.rng.IntN(len(names))]
 				}
-				if w.survive(name) {
+				if w.survive(name, losses[name]) {
 					missing = slices.DeleteFunc(missing, func(other string) bool { return other == name })
 				} else {
-					require.True(t, w.survive("snapshot restore")) // The next store may have another size.
+					require.True(t, w.survive("snapshot restore", losses["snapshot restore"])) // The next store may have another size.
 				}
 			}
 		})
@@ -109,9 +110,9 @@ func newWorld(t *testing.T, seed uint64) *world {
 }
 
 // survive causes a loss, and checks that no client can overlook it.
-func (w *world) survive(name string) bool {
+func (w *world) survive(name string, lose loss) bool {
 	t := w.t
-	if !losses[name](w) {
+	if !lose(w) {
 		return false
 	}
 	t.Logf("%s, to %d members", name, len(w.members))
@@ -214,4 +215,27 @@ func (w *world) await(fn func(context.Context) error) {
 		defer cancel()
 		return fn(ctx)
 	}))
+}
+
+// A cluster has got far ahead of the clock, as a wrong clock would put it. An older backup of the same repository is restored.
+func TestRepositoryIsAheadOfClock(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, seeds.First())
+	first := w.copies[0]
+	w.restore(func(w *world, _ storedCopy) []string {
+		return append(byBackup(w, first), "--bump-revision=3500000000000000", "--mark-compacted")
+	})
+	w.watch = nil
+	w.write(1)
+	w.watchFromLastWrite()
+	w.run(w.program, append([]string{"backup", "create", "--endpoints=" + w.members[0].Endpoint()}, first.repositoryFlags...)...)
+	older := append([]string{"backup", "restore", "--at=2"}, first.repositoryFlags...)
+
+	args := append(slices.Clone(older), "--data-dir="+t.TempDir(), "--bump-revision=1000000000", "--mark-compacted")
+	out, err := exec.CommandContext(w.ctx, w.program, args...).CombinedOutput()
+	require.Error(t, err)
+	require.Contains(t, string(out), "would give revisions again")
+	w.survive("an older backup", func(w *world) bool {
+		return w.restore(func(w *world, _ storedCopy) []string { return append([]string{w.program}, older...) })
+	})
 }

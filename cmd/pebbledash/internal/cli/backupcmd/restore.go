@@ -33,7 +33,7 @@ type backupRestoreFlags struct {
 func newBackupRestore(environ []string, version string) *cobra.Command {
 	cmd := subcommand.New("restore --at=MOMENT | <ID> | latest", "Restore a backup or a point in time into a data directory for a new cluster")
 	cmd.Long = `Creates a data directory for a member of a new cluster. The new cluster has the backup's keys
-(with their revisions and history), leases, users, roles, quotas and raft groups. "latest" restores
+(with their revisions), leases, users, roles, quotas and raft groups. "latest" restores
 the newest moment. If several backup lines might be meant, the command shows what each holds, and
 asks for --line.
 
@@ -108,7 +108,7 @@ the same moment. If there are none, it names the nearest moments that can be res
 				case f.snapshot != "":
 					return f.writeSnapshot(cmd, r, p)
 				}
-				return restoreDataDir(cmd, r, p, cfg)
+				return restoreDataDir(cmd, r, p, c.GreatestRevision(), cfg)
 			})
 		})
 	}
@@ -174,7 +174,15 @@ func (f *backupRestoreFlags) writeSnapshot(cmd *cobra.Command, r *backup.Reposit
 	return err
 }
 
-func restoreDataDir(cmd *cobra.Command, r *backup.Repository, p *backup.Plan, cfg member.RestoreConfig) (err error) {
+// restoreDataDir carries out the restore plan p. given is the greatest revision that clients are known to have seen.
+func restoreDataDir(cmd *cobra.Command, r *backup.Repository, p *backup.Plan, given int64, cfg member.RestoreConfig) (err error) {
+	if cfg.RaiseAbove > 0 {
+		cfg.RaiseAbove = max(cfg.RaiseAbove, given)
+	}
+	if cfg.BumpRevision > 0 && cfg.BumpRevision <= given-p.Revision {
+		return fmt.Errorf("--bump-revision=%d would give revisions again: the repository has reached revision %d; "+
+			"leave out this flag and --mark-compacted, and the cluster chooses a safe revision", cfg.BumpRevision, given)
+	}
 	if cfg.Routes, err = route.Decode(p.Backup.Routes); err != nil {
 		return err
 	}
@@ -185,6 +193,7 @@ func restoreDataDir(cmd *cobra.Command, r *backup.Repository, p *backup.Plan, cf
 	if err != nil {
 		return err
 	}
+	noteRaise(cmd.ErrOrStderr(), &cfg)
 	label := "backup " + p.Backup.ID
 	if len(p.Segments) > 0 {
 		label = fmt.Sprintf("%v of backup line %s (from %s and %d segments of changes)", p.Point, p.Line, label, len(p.Segments))
