@@ -8,7 +8,7 @@
 //	verify.go       checks of the other side's certificate: its chain, names and address
 //	peercheck.go    what peers would make of a renewed certificate, and of a client's
 //	connections.go  the open connections, and those of them that could not be made again
-//	gate.go         refusal of clients by name, also of those that are connected
+//	gate.go         refusal of clients that the files admit, also of those that are connected
 //	ca_file.go      the file of trusted CAs
 //	revoked.go      the file of revoked certificates
 //	clientcerts.go  the expiry of the clients' certificates

@@ -9,17 +9,17 @@ import (
 // maxServerNames limits the common names of other members' serving certificates that are remembered.
 const maxServerNames = 256
 
-// gate refuses clients by the common names of their certificates, which the files alone would admit.
+// gate refuses clients that the files alone would admit.
 type gate struct {
 	mu sync.Mutex // guards the fields below. No other lock is taken while it is held
 	// check is the argument of SetGate, or nil.
-	check func(commonName string) error
+	check func(leaf *x509.Certificate) error
 	// serverNames holds the common names of the servers that this side has dialed and verified, the latest last.
 	serverNames []string
 }
 
-// SetGate makes handshakes fail if check refuses the common name of the client's certificate. It also calls [TLS.CloseRefused].
-func (t *TLS) SetGate(check func(commonName string) error) {
+// SetGate makes handshakes fail if check refuses the client's certificate. It also calls [TLS.CloseRefused].
+func (t *TLS) SetGate(check func(leaf *x509.Certificate) error) {
 	t.gate.mu.Lock()
 	t.gate.check = check
 	t.gate.mu.Unlock()
@@ -33,7 +33,7 @@ func (g *gate) admit(presented []*x509.Certificate) error {
 	if check == nil || len(presented) == 0 {
 		return nil
 	}
-	return check(presented[0].Subject.CommonName)
+	return check(presented[0])
 }
 
 // CloseRefused closes the accepted connections that the gate now refuses. Call it when the gate's answers may have changed.
@@ -65,4 +65,12 @@ func (t *TLS) PeerNames() []string {
 	t.gate.mu.Lock()
 	defer t.gate.mu.Unlock()
 	return append(names, t.gate.serverNames...)
+}
+
+// CouldBePeer reports whether a peer with the same TLSConfig could connect with the given certificate. Without
+// TLSConfig.DialCertFile a peer also serves with it, so it must name a host, and be fit for servers.
+func (t *TLS) CouldBePeer(leaf *x509.Certificate) bool {
+	isForServers := len(leaf.ExtKeyUsage) == 0 || slices.Contains(leaf.ExtKeyUsage, x509.ExtKeyUsageServerAuth) ||
+		slices.Contains(leaf.ExtKeyUsage, x509.ExtKeyUsageAny)
+	return t.cfg.DialCertFile != "" || t.cfg.SelfSigned || (isForServers && len(leaf.IPAddresses)+len(leaf.DNSNames) > 0)
 }

@@ -2,6 +2,7 @@ package app
 
 import (
 	"context"
+	"crypto/x509"
 	"fmt"
 	"log/slog"
 	"net"
@@ -43,32 +44,44 @@ func reloadTokenKeys(ctx context.Context, reload func() (bool, error), clk clock
 	}
 }
 
-// guardPeerPort makes the peer port refuse the certificates of users without the role root. That covers call-backs and
+// guardPeerPort makes the peer port refuse the certificates of clients without the role root. That covers call-backs and
 // relays too, which only admitted connections can ask for.
 func (s *memberServer) guardPeerPort(m *member.Member) {
 	if s.env.certs == nil {
 		return
 	}
-	s.env.certs.members.SetGate(func(commonName string) error {
+	peers := s.env.certs.members
+	peers.SetGate(func(leaf *x509.Certificate) error {
 		users, err := s.appliedUsers(m)
-		switch {
-		case err == nil && !isRestricted(users, commonName):
-			return nil
-		case slices.Contains(s.env.certs.members.PeerNames(), commonName):
-			return nil // Otherwise a new user could split the cluster, which could then not even delete that user.
-		case err != nil:
-			return fmt.Errorf("cannot read the users: %w", err)
+		if err == nil {
+			err = checkPeer(users, leaf, s.env.certs)
 		}
-		return fmt.Errorf("the certificate names the user %q, who lacks the role root; if it is a member's, "+
-			"list the common names of all members in --peer-cert-allowed-cn", commonName)
+		// Admit members in any case. Otherwise a new user could split the cluster, which could then not even delete that user.
+		if err == nil || slices.Contains(peers.PeerNames(), leaf.Subject.CommonName) {
+			return nil
+		}
+		return fmt.Errorf("%w; if it is a member's, list the common names of all members in --peer-cert-allowed-cn", err)
 	})
+}
+
+// checkPeer returns an error if the peer port would give a client more than its permissions.
+func checkPeer(users *auth.State, leaf *x509.Certificate, certs *certificates) error {
+	name := leaf.Subject.CommonName
+	if isRestricted(users, name) {
+		return fmt.Errorf("the certificate names the user %q, who lacks the role root", name)
+	}
+	// Deleting a user must not open the port to its certificate.
+	if _, err := users.User(name); users.Enabled() && err != nil && !certs.members.CouldBePeer(leaf) && certs.members.AdmitsClientsOf(certs.clients) {
+		return fmt.Errorf("users are enabled, and the certificate of %q is only for a client", name)
+	}
+	return nil
 }
 
 // appliedUsers returns the users that the member has applied. It works before the gateway exists.
 func (s *memberServer) appliedUsers(m *member.Member) (*auth.State, error) {
 	version, rows, err := m.Records(auth.Table)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("cannot check the certificate against the users: %w", err)
 	}
 	if g := s.atomicGateway.Load(); g != nil {
 		if cached := g.Users.Current(); cached.Version() == version && !cached.DeniesAll() {
@@ -98,7 +111,7 @@ func openPeerPortFinding(c *options.CompletedConfig, certs *certificates) (_ che
 		f.Advice = "Everybody who reaches that port can read and write all keys. Use https in --listen-peer-urls, and set " +
 			"--peer-trusted-ca-file."
 	case slices.ContainsFunc(c.ListenPeerURLs, options.Secure) && certs.members.AdmitsClientsOf(certs.clients):
-		f.Summary = "Users are enabled, but a client's certificate also opens the peer port if it names no user, or a deleted one."
+		f.Summary = "Users are enabled, but a client's certificate also opens the peer port if it names no user and looks like a member's."
 		f.Advice = "Clients and members share an authority, and the peer port gives access to all keys. Set --peer-cert-allowed-cn " +
 			"or --peer-cert-allowed-hostname, or give the members an authority of their own."
 	}

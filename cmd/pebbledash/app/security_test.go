@@ -55,10 +55,12 @@ func TestOpenPeerPortIsReported(t *testing.T) {
 }
 
 // isAdmitted opens a connection to a peer port, and reports whether the member greets it.
-func isAdmitted(t *testing.T, ca *certs.Authority, commonName, address string) (net.Conn, bool) {
+func isAdmitted(t *testing.T, ca *certs.Authority, address, commonName string, hosts ...string) (net.Conn, bool) {
 	t.Helper()
-	config, err := ca.Client(commonName)
+	pair, err := ca.KeyPair(commonName, hosts...)
 	require.NoError(t, err)
+	config := ca.Anonymous()
+	config.Certificates = []tls.Certificate{pair}
 	config.NextProtos = []string{"h2"}
 	conn, err := (&tls.Dialer{Config: config}).DialContext(t.Context(), "tcp", address)
 	require.NoError(t, err) // In TLS 1.3 a refusal comes after the client's handshake.
@@ -103,7 +105,7 @@ func TestPeerPortRefusesUsers(t *testing.T) {
 	}
 	_, err = root.UserGrantRole(t.Context(), "root", "root")
 	require.NoError(t, err)
-	early, ok := isAdmitted(t, ca, "tenant", at[2])
+	early, ok := isAdmitted(t, ca, at[2], "tenant")
 	require.True(t, ok, "users are still off")
 	_, err = root.AuthEnable(t.Context())
 	require.NoError(t, err)
@@ -113,9 +115,13 @@ func TestPeerPortRefusesUsers(t *testing.T) {
 	check := func() {
 		_, err := root.Put(t.Context(), "k", "v")
 		require.NoError(t, err, "the members still reach each other")
-		for name, want := range map[string]bool{"tenant": false, "root": true, "no-user": true} {
-			_, ok := isAdmitted(t, ca, name, at[2])
+		for name, want := range map[string]bool{"tenant": false, "root": true, "deleted": false} {
+			_, ok := isAdmitted(t, ca, at[2], name)
 			require.Equal(t, want, ok, name)
+		}
+		for name, want := range map[string]bool{"tenant": false, "joining": true} {
+			_, ok := isAdmitted(t, ca, at[2], name, "127.0.0.1")
+			require.Equal(t, want, ok, "%s with an address", name)
 		}
 	}
 	check()
