@@ -19,6 +19,7 @@
 //	manifest.go       the fields that a manifest keeps, its overlay on a live object, and access to fields
 //	resolve.go        Resolve: live objects, dry runs, Helm's records, dependencies on namespaces and CRDs
 //	autoscalers.go    the search for workloads that an autoscaler controls
+//	settings.go       workloads that need a deleted Secret or ConfigMap
 //	claims.go         PersistentVolumeClaims: their workloads, their updates, and guards for terminating claims
 //	owned_claims.go   custom resources whose deleted claims are not selected
 //	volumes.go        PersistentVolumes: their history, and their binding to a recreated or surviving claim

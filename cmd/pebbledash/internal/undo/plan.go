@@ -91,7 +91,7 @@ func (p *Plan) IsEmpty() bool {
 
 // Add adds a step for a changed object, if it needs one. The step's action is provisional until [Plan.Resolve].
 func (p *Plan) Add(c *Change, specificity Specificity) {
-	s := &Step{Ref: c.Ref, WasUndone: c.WasUndone, specificity: specificity}
+	s := &Step{Ref: c.Ref, WasUndone: c.WasUndone, specificity: specificity, isDeleted: c.Existed && c.Deleted}
 	if c.Existed {
 		p.chooseAction(s, c)
 	} else {

@@ -51,6 +51,7 @@ func (p *Plan) Resolve(ctx context.Context, progress func(done, total int)) erro
 		return err
 	}
 	inParallel(ctx, others, p.resolve, report)
+	p.linkSettings()
 	p.guardCustomResources()
 	if err := p.resolveClaims(ctx); err != nil {
 		return err

@@ -39,6 +39,7 @@ import (
 //	MANAGER API-VERSION KIND [NAMESPACE/]NAME [YAML]   creates the object, or merges the YAML into it
 //	apply MANAGER API-VERSION KIND ...                 does the same with server-side apply
 //	delete NAME...
+//	damage NAME                                        cuts the old version of a changed object short
 //	unseen LINE                                        runs LINE without recording it in the history
 //	moment                                             marks the moment to go back to
 //
@@ -93,6 +94,12 @@ func (c *model) runCommand(line string) {
 	switch words := strings.Fields(line); words[0] {
 	case "moment":
 		c.changes = map[Ref]*Change{}
+	case "damage":
+		for ref, change := range c.changes {
+			if ref.Name == words[1] {
+				change.Old = change.Old[:len(change.Old)/2]
+			}
+		}
 	case "unseen":
 		changes := c.changes
 		c.changes = nil

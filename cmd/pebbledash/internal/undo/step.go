@@ -67,6 +67,8 @@ type Step struct {
 	old *unstructured.Unstructured
 	// newest is the object's last known version, even if the object has since been deleted.
 	newest *unstructured.Unstructured
+	// isDeleted is set if the object existed at the target time, and is gone now.
+	isDeleted bool
 	// onDemand marks an optional step, which runs only if another restored object needs this step's object. The flag is
 	// used for namespaces, CRDs and PersistentVolumeClaims.
 	onDemand bool
