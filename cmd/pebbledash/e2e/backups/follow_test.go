@@ -2,6 +2,7 @@ package backups
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -301,4 +302,35 @@ func TestFullDisk(t *testing.T) {
 	left, err := os.ReadDir(filepath.Join(dir, "tmp"))
 	require.NoError(t, err)
 	require.Empty(t, left)
+}
+
+// A follower that starts without a --keep flag goes on with the value that an earlier start had.
+func TestFollowInheritsKeepFlags(t *testing.T) {
+	t.Parallel()
+	member := server.Run(t, server.Config{Binary: server.PebbledashOnly(t).Path})
+	dir := t.TempDir()
+	r := Repository{server.PebbledashOnly(t).Path, []string{"--repository=" + dir}}
+	want := backup.DefaultPolicy()
+	want.Retention.Daily = 30
+	for _, weekly := range []int{5, 6} {
+		args := []string{"--endpoints=" + member.Endpoint(), "--interval=20ms", "--incremental-every=200ms", fmt.Sprint("--keep-weekly=", weekly)}
+		if weekly == 5 {
+			args = append(args, "--keep-daily=30")
+		}
+		f := r.Follow(t, args...)
+		var m *backup.Manifest
+		Eventually(t, "this follower has added a backup", func(ctx context.Context) error {
+			repository, err := backup.Open(ctx, backup.Config{Dir: dir})
+			if err != nil {
+				return err
+			}
+			if m, err = repository.Newest(ctx); m == nil || m.Policy == nil || m.Policy.Retention.Weekly != weekly {
+				return errors.Join(err, errors.New("no backup has its flags"))
+			}
+			return nil
+		})
+		f.End(t, syscall.SIGTERM)
+		want.Retention.Weekly = weekly
+		require.Equal(t, want, *m.Policy)
+	}
 }
