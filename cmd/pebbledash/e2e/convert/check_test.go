@@ -15,7 +15,7 @@ import (
 func TestCheck(t *testing.T) {
 	c := newCluster(t, 3)
 	c.swapAll(c.etcd)
-	require.Contains(t, c.run(0, "check", "--endpoints", c.members[0].Endpoint()), "no control plane")
+	require.Regexp(t, "(?s)NOT CHECKED.*no control plane", c.run(1, "check", "--endpoints", c.members[0].Endpoint()))
 	for _, key := range []string{"namespaces/kube-system", "namespaces/default", "ranges/serviceips", "secrets/default/a"} {
 		c.put(0, "/shop/"+key, "k8s:enc:aescbc:v1:key:private")
 	}
@@ -59,7 +59,7 @@ func TestCheckThroughPeerURLs(t *testing.T) {
 	}
 	c.swapAll(c.etcd)
 	require.Regexp(t, "(?s)same keys.*read the database.*m2 has version", c.run(0, c.checkArgs(0)...))
-	require.Contains(t, c.run(0, "check", "--endpoints", c.members[0].Endpoint()+","+c.members[1].Endpoint()), "need certificates")
+	require.Contains(t, c.run(1, "check", "--endpoints", c.members[0].Endpoint()+","+c.members[1].Endpoint()), "need certificates")
 	c.members[1].Config().PeerURL = strings.Replace(must(server.FreeURLs(1))[0], "http", "https", 1)
 	c.swap(1, c.etcd)
 	c.awaitHealth()

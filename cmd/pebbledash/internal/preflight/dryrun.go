@@ -29,7 +29,7 @@ func (r *Report) DryRun(ctx context.Context, s Survey, set Settings, to dial.Con
 	}
 	// A relative path depends on etcd's working directory, which is unknown.
 	if _, err := os.Stat(dir); errors.Is(err, os.ErrNotExist) && !filepath.IsAbs(dir) {
-		r.Addf(Note, "directory", "NOT CHECKED: the settings do not tell where this machine has etcd's data; give an absolute --data-dir")
+		r.Addf(Problem, "directory", "NOT CHECKED: the settings do not tell where this machine has etcd's data; give an absolute --data-dir")
 		return Timing{}
 	}
 	var copied time.Time

@@ -25,7 +25,7 @@ const (
 // whose client URLs cannot be reached from this machine.
 func (r *Report) AskPeers(ctx context.Context, s *Survey, cfg peer.DialConfig) {
 	if cfg.TLS == nil && slices.ContainsFunc(s.Members, func(m Member) bool { return strings.Contains(fmt.Sprint(m.PeerURLs), "s://") }) {
-		r.Addf(Note, "peers", "NOT CHECKED: the peer URLs need certificates; give etcd's manifest or flags")
+		r.Addf(Problem, "peers", "NOT CHECKED: the peer URLs need certificates; give etcd's manifest or flags")
 		return
 	}
 	urls := map[string]string{}
