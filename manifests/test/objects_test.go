@@ -60,8 +60,6 @@ func decode(content string) (*objects, error) {
 		var err error
 		into := func(object any) { err = yaml.UnmarshalStrict([]byte(document), object) }
 		switch head.APIVersion + " " + head.Kind {
-		case "v1 Namespace":
-			into(new(corev1.Namespace))
 		case "v1 Service":
 			s := new(corev1.Service)
 			into(s)
@@ -269,12 +267,14 @@ func checkCertificates(all *objects) error {
 	return nil
 }
 
-// "kubectl apply -f DIR" creates objects in the order of their files' names, so the namespace must come first.
-func TestNamespaceComesFirst(t *testing.T) {
-	files, err := filepath.Glob(root + "/statefulset/*.yaml")
+// "kubectl delete -f DIR" must not take the volumes and the backup key along.
+func TestNoFileHasNamespace(t *testing.T) {
+	files, err := filepath.Glob(root + "/*/*.yaml")
 	require.NoError(t, err)
-	first, _, _ := strings.Cut(read(t, files[0]), "\n---")
-	require.Contains(t, first, "kind: Namespace\n")
+	require.NotEmpty(t, files)
+	for _, file := range files {
+		require.NotContains(t, read(t, file), "\nkind: Namespace\n", file)
+	}
 }
 
 // TestStatefulSetSecrets checks that cert-manager creates every Secret that the pods mount.
