@@ -298,7 +298,7 @@ func TestAsyncCallsObeyAlarmsQuotasAndAuth(t *testing.T) {
 	refused(ctx, "a", rpctypes.ErrGRPCUserEmpty)
 	refused(metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, "x"), "a", rpctypes.ErrGRPCInvalidAuthToken)
 	require.NoError(t, s.newAuthService().ChangeAuth(root, func(st *auth.State) ([]auth.Write, error) {
-		return st.RevokeRole("alice", "a")
+		return st.RevokePermission("a", []byte("a"), nil)
 	}))
 	refused(alice, "a", rpctypes.ErrGRPCPermissionDenied)
 }

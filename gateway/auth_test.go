@@ -42,22 +42,22 @@ func populate(t *testing.T, s *Server, client pb.AuthClient) {
 	s.Users.Invalidate()
 }
 
-// revoke revokes alice's role without notifying the server, as happens on a lagging member.
+// revoke revokes alice's permission without notifying the server, as happens on a lagging member.
 func (f *fakeStore) revoke(t *testing.T) {
 	t.Helper()
 	version, rows, err := f.Records(auth.Table)
 	require.NoError(t, err)
 	st, err := auth.Load(version, rows)
 	require.NoError(t, err)
-	writes, err := st.RevokeRole("alice", "a")
+	writes, err := st.RevokePermission("a", []byte("a"), nil)
 	require.NoError(t, err)
 	_, err = f.WriteRecords(t.Context(), auth.Table, version, toRecords(writes))
 	require.NoError(t, err)
 }
 
-// Once a role is revoked, a server must refuse requests that depend on the role, even if the server has not yet
+// Once a permission is revoked, a server must refuse requests that depend on it, even if the server has not yet
 // applied the revocation.
-func TestRevokedRoleOnLaggingMember(t *testing.T) {
+func TestRevokedPermissionOnLaggingMember(t *testing.T) {
 	for name, call := range map[string]func(ctx context.Context, kv pb.KVClient) error{
 		"put": func(ctx context.Context, kv pb.KVClient) error {
 			_, err := kv.Put(ctx, &pb.PutRequest{Key: []byte("a")})
@@ -228,7 +228,13 @@ func TestLeaseCheckSharesTheWriteTimeout(t *testing.T) {
 		deadlines <- deadline
 		return nil
 	}
-	store.onReadIndex = record
+	var isPopulated atomic.Bool
+	store.onReadIndex = func(ctx context.Context) error {
+		if !isPopulated.Load() {
+			return nil // A grant reads the revision.
+		}
+		return record(ctx)
+	}
 	store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
 		return evaluate.Result{Revision: fakeRevision}, record(ctx)
 	}
@@ -238,7 +244,7 @@ func TestLeaseCheckSharesTheWriteTimeout(t *testing.T) {
 	populate(t, s, client)
 	r, err := client.Authenticate(testContext(t), &pb.AuthenticateRequest{Name: "alice", Password: "alice"})
 	require.NoError(t, err)
-	require.Empty(t, deadlines)
+	isPopulated.Store(true)
 
 	ctx := metadata.AppendToOutgoingContext(t.Context(), rpctypes.TokenFieldNameGRPC, r.Token)
 	_, err = pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: []byte("a"), Lease: 7})

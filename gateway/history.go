@@ -29,7 +29,7 @@ func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsReque
 	if !by.MayRead(req.Key, req.End) {
 		return rpctypes.ErrGRPCPermissionDenied
 	}
-	return s.history.ReadVersions(ctx, &req, func(h *historypb.Head) error {
+	return s.history.ReadVersions(ctx, by, &req, func(h *historypb.Head) error {
 		if s.Users.PredatesUsers(by) {
 			// The cluster got its first users or roles during this request, so the permission check above is out of
 			// date.

@@ -28,7 +28,7 @@ type leaseServer struct {
 
 // LeaseGrant creates a lease. If the request specifies no lease ID, the ID is chosen at random.
 func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
-	by, err := s.Users.Check(ctx, users.Authenticated)
+	by, err := s.Users.CheckLocal(ctx, users.Authenticated)
 	if err != nil {
 		return nil, rpcerr.ToGRPC(err)
 	}

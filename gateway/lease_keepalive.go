@@ -76,7 +76,8 @@ func (s *leaseServer) receiveRenewals(ctx context.Context, stream keepAliveStrea
 // renew renews the leases, and sends the answers. It stops at the first lease that the caller must not renew.
 func (s *leaseServer) renew(stream keepAliveStream, ids []int64) (refusal error) {
 	for i, id := range ids {
-		if refusal = s.CheckPermission(stream.Context(), func(by Caller) error { return s.Users.CheckRenewal(by, id) }); refusal != nil {
+		if _, err := s.Users.CheckLocal(stream.Context(), func(by Caller) error { return s.Users.CheckRenewal(by, id) }); err != nil {
+			refusal = rpcerr.ToGRPC(err)
 			ids = ids[:i]
 			break
 		}

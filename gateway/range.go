@@ -60,7 +60,7 @@ func (s *serviceBase) guardRead(ctx context.Context, serializable bool, may user
 
 // rangeReadRule returns the permission rule for reading the range r.
 func rangeReadRule(r *pb.RangeRequest) users.Rule {
-	return func(by Caller) error { return by.CheckRange(r.Key, r.RangeEnd) }
+	return func(by Caller) error { return by.CheckRead(r) }
 }
 
 // RangeStream is like Range, but sends the answer in chunks. Only the last chunk has Header, More and Count.
@@ -84,7 +84,7 @@ func (s *kvServer) sendChunks(r *pb.RangeRequest, stream grpc.ServerStream) erro
 	part := grpccodec.ListPart{Pool: s.buffers, MaxBytes: s.cfg.StreamChunkBytes}
 	defer part.Drop()
 	send := func(end grpccodec.ListEnd) error {
-		if err := s.Users.RecheckStream(stream.Context(), by, r); err != nil {
+		if err := by.RecheckStream(r); err != nil {
 			return rpcerr.StreamError{Err: rpcerr.ToGRPC(err)}
 		}
 		if err := stream.SendMsg(part.Chunk(end)); err != nil {

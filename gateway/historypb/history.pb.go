@@ -292,7 +292,9 @@ type Head struct {
 	StartTime int64  `protobuf:"varint,12,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
 	// mirror_lag is not 0 if the member is a mirror that may lack changes from before the request. It is how far the mirror
 	// is behind its source, in milliseconds.
-	MirrorLag     int64 `protobuf:"varint,13,opt,name=mirror_lag,json=mirrorLag,proto3" json:"mirror_lag,omitempty"`
+	MirrorLag int64 `protobuf:"varint,13,opt,name=mirror_lag,json=mirrorLag,proto3" json:"mirror_lag,omitempty"`
+	// restricted means that since is where the caller's right begins. The member has older versions, but withholds them.
+	Restricted    bool `protobuf:"varint,14,opt,name=restricted,proto3" json:"restricted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -416,6 +418,13 @@ func (x *Head) GetMirrorLag() int64 {
 		return x.MirrorLag
 	}
 	return 0
+}
+
+func (x *Head) GetRestricted() bool {
+	if x != nil {
+		return x.Restricted
+	}
+	return false
 }
 
 // Gap is a period that a mirror or a migration has missed. Its changes are missing, or have a wrong revision or time.
@@ -1420,7 +1429,7 @@ const file_gateway_historypb_history_proto_rawDesc = "" +
 	"\x02at\"\x7f\n" +
 	"\x10VersionsResponse\x12/\n" +
 	"\x04head\x18\x01 \x01(\v2\x1b.pebbledash.history.v1.HeadR\x04head\x12:\n" +
-	"\bversions\x18\x02 \x03(\v2\x1e.pebbledash.history.v1.VersionR\bversions\"\xee\x02\n" +
+	"\bversions\x18\x02 \x03(\v2\x1e.pebbledash.history.v1.VersionR\bversions\"\x8e\x03\n" +
 	"\x04Head\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12\x1b\n" +
@@ -1439,7 +1448,10 @@ const file_gateway_historypb_history_proto_rawDesc = "" +
 	"\n" +
 	"start_time\x18\f \x01(\x03R\tstartTime\x12\x1d\n" +
 	"\n" +
-	"mirror_lag\x18\r \x01(\x03R\tmirrorLag\"_\n" +
+	"mirror_lag\x18\r \x01(\x03R\tmirrorLag\x12\x1e\n" +
+	"\n" +
+	"restricted\x18\x0e \x01(\bR\n" +
+	"restricted\"_\n" +
 	"\x03Gap\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x03R\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\x03R\x02to\x12\x1b\n" +

@@ -22,6 +22,7 @@
 //	withheld.go           the resources that a list leaves out for lack of rights
 //	objectref.go          conversion between a key and an object's resource, namespace and name
 //	versionauthorizer.go  permission checks for versions of objects
+//	ownership.go          how far back the right of a Kubernetes user reaches
 //	planes.go             the kind ControlPlane, and the choice of a caller's control plane
 //	search.go             searches for current objects
 //
@@ -39,7 +40,8 @@
 //  3. Anonymous direct calls are allowed only if Pebbledash's authentication is off and access through kube-apiserver
 //     is not configured. The second condition keeps users from bypassing RBAC by connecting directly.
 //  4. To see the versions of an object, a caller needs the right to read the object. The member checks
-//     this right for each key as it reads the key (versionauthorizer.go).
+//     this right for each key as it reads the key (versionauthorizer.go). The right does not reach back to an
+//     earlier owner of the name (ownership.go).
 //  5. A watch is authenticated and authorized again before each batch of events (recheck.go).
 //  6. The API is read-only.
 //

@@ -16,9 +16,11 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apiserver/pkg/warning"
 
 	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/historysvc"
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -44,7 +46,11 @@ var errFull = errors.New("stopped reading early: the list response has reached i
 type page struct {
 	*versions
 	*query
-	mayRead   func(key []byte) (bool, error)
+	user reader
+	// head describes the last read of the history.
+	head member.VersionsHead
+	// since is the latest revision at which the user's right to any of the selected objects begins.
+	since     int64
 	list      v1alpha1.ObjectVersionList
 	describer historyclient.Describer
 	bytes     int
@@ -54,7 +60,7 @@ type page struct {
 
 // read returns one page of the versions that q selects.
 func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionList, error) {
-	may, err := s.authorizer.check(ctx, q)
+	user, err := s.authorizer.check(ctx, q)
 	if err != nil {
 		return nil, err
 	}
@@ -63,7 +69,7 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		return nil, slotError(err)
 	}
 	defer done()
-	p := &page{versions: s, query: q, mayRead: may, describer: historyclient.Describer{Authors: s.cfg.Authors}}
+	p := &page{versions: s, query: q, user: user, describer: historyclient.Describer{Authors: historysvc.AuthorsFor(user.direct, s.cfg.Authors)}}
 	p.list.Items = []v1alpha1.ObjectVersion{}
 	r := p.versionsRequest()
 	if q.after != nil {
@@ -83,13 +89,20 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 			}
 			return p.begin(h)
 		}
-		err = s.cfg.Source.Versions(ctx, &rest, begin, func(v *member.PastVersion) error {
+		err = p.scan(ctx, &rest, begin, func(v *member.PastVersion) error {
 			return p.add(v, v.Rev.Main <= q.after.Revision)
 		})
 		r.Start = append(q.after.Key, 0)
 	}
 	if err == nil {
-		err = s.cfg.Source.Versions(ctx, &r, p.begin, func(v *member.PastVersion) error { return p.add(v, false) })
+		err = p.scan(ctx, &r, p.begin, func(v *member.PastVersion) error { return p.add(v, false) })
+	}
+	if tooEarly, ok := errors.AsType[historysvc.TooEarlyError](err); ok {
+		return nil, apierrors.NewForbidden(resourceAt(q.path), q.name, tooEarly)
+	}
+	p.describeHistory()
+	if p.list.History.Restricted {
+		warning.AddWarning(ctx, "", historysvc.TooEarlyError{Since: p.since}.Error())
 	}
 	switch {
 	case errors.Is(err, errFull):
@@ -114,6 +127,30 @@ func slotError(err error) error {
 	return apierrors.NewTooManyRequests("too many concurrent reads of the history", 1)
 }
 
+// scan reads the versions that r selects, except for those from before the user's right.
+func (p *page) scan(
+	ctx context.Context, r *member.VersionsRequest, begin func(*member.VersionsHead) error, emit func(*member.PastVersion) error,
+) error {
+	if p.user.kube == nil {
+		since := p.user.direct.ReadableSince(r.Key, r.End)
+		p.since = max(p.since, since)
+		return historysvc.VersionsSince(ctx, p.cfg.Source, since, r, begin, emit)
+	}
+	return p.cfg.Source.Versions(ctx, r, begin, func(v *member.PastVersion) error {
+		since, err := p.user.kube.rightSince(ctx, p.query, *objectRefOf(p.prefix, v.Key), p.head.Revision)
+		switch {
+		case err != nil:
+			return err
+		case max(v.Rev.Main, p.head.From) >= since:
+			return emit(v)
+		case p.head.To < since:
+			return historysvc.TooEarlyError{Since: since}
+		}
+		p.since = max(p.since, since)
+		return nil
+	})
+}
+
 // versionsRequest builds the VersionsRequest for the query's key range.
 func (p *page) versionsRequest() member.VersionsRequest {
 	r := member.VersionsRequest{From: p.from, To: p.to, ChangedOnly: p.changed, SmallBatches: p.limit <= maxSmallPageVersions, Visible: p.visible}
@@ -136,13 +173,20 @@ func (p *page) visible(key []byte) (bool, error) {
 	if ref := objectRefOf(p.prefix, key); ref == nil || !p.wants(ref) {
 		return false, nil
 	}
-	return p.mayRead(key)
+	return p.user.mayRead(key)
 }
 
-func (p *page) begin(h *member.VersionsHead) error {
+// describeHistory tells the client which period the list covers.
+func (p *page) describeHistory() {
+	h := &p.head
+	if p.after != nil {
+		h.From = p.after.From
+	}
+	isRestricted := historysvc.Restrict(h, p.since)
 	p.list.ResourceVersion = strconv.FormatInt(h.Revision, 10)
 	p.list.History = v1alpha1.HistoryRange{From: h.From, To: h.To, Since: h.Since, SinceTime: microTime(h.SinceTime), NotKept: h.NotKept}
 	p.list.History.EtcdPrefix = string(p.prefix)
+	p.list.History.Restricted = isRestricted
 	if len(h.Gaps) > 0 {
 		p.list.History.Start = h.Start
 		p.list.History.StartTime = microTime(h.StartTime)
@@ -151,9 +195,11 @@ func (p *page) begin(h *member.VersionsHead) error {
 		gap := v1alpha1.HistoryGap{From: g.From, To: g.To, FromTime: microTime(g.FromTime), ToTime: microTime(g.ToTime)}
 		p.list.History.Gaps = append(p.list.History.Gaps, gap)
 	}
-	if p.after != nil {
-		p.list.History.From = p.after.From
-	} else if p.from != (member.Moment{}) && p.from.Revision == p.to.Revision && p.from.Time.Equal(p.to.Time) {
+}
+
+func (p *page) begin(h *member.VersionsHead) error {
+	p.head = *h
+	if p.after == nil && p.from != (member.Moment{}) && p.from.Revision == p.to.Revision && p.from.Time.Equal(p.to.Time) {
 		// The list is the state at one moment. kubectl's table would not show that the moment is in a gap.
 		period := historyclient.Period{Head: gateway.HeadOf(h), FromMillis: max(p.from.Time.UnixMilli(), 0), FormatTime: formatMillis}
 		if err := period.CheckEnds(); err != nil {

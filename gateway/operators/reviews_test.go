@@ -18,7 +18,7 @@ func TestReviewsAreBounded(t *testing.T) {
 		reviews++
 		return authorizer.DecisionNoOpinion, "", nil
 	})
-	u := &kubeUser{versionAuthorizer: &versionAuthorizer{chooser: &planeChooser{planes: route.NewPlanes("/registry")}, kube: deny}, decisions: map[objectRef]bool{}}
+	u := &kubeUser{versionAuthorizer: &versionAuthorizer{chooser: &planeChooser{planes: route.NewPlanes("/registry")}, kube: deny}, decisions: map[review]bool{}}
 	var err error
 	for i := 0; i < 2*maxReviews && err == nil; i++ {
 		_, err = u.mayReadAny(t.Context(), objectRef{path: "secrets", namespace: strconv.Itoa(i)})

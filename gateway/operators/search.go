@@ -45,7 +45,7 @@ func (s *versions) find(ctx context.Context, text string, options *internalversi
 		scope.Labels = options.LabelSelector.String()
 	}
 	var q query
-	may, err := s.authorizer.check(ctx, &q)
+	user, err := s.authorizer.check(ctx, &q)
 	if err != nil {
 		return nil, err
 	}
@@ -56,7 +56,7 @@ func (s *versions) find(ctx context.Context, text string, options *internalversi
 		if ref := objectRefOf(q.prefix, key); ref == nil || (scope.Namespace != "" && ref.namespace != "" && ref.namespace != scope.Namespace) {
 			return false, nil
 		}
-		return may(key)
+		return user.mayRead(key)
 	})
 	switch code := status.Code(err); {
 	case code == codes.InvalidArgument, code == codes.NotFound:

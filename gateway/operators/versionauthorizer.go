@@ -11,6 +11,7 @@ import (
 	"k8s.io/apiserver/pkg/authorization/authorizer"
 	"k8s.io/apiserver/pkg/endpoints/request"
 
+	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 )
@@ -42,26 +43,36 @@ func resourceAt(path string) schema.GroupResource {
 	return allResources
 }
 
-// check returns an error if the user lacks permission to read the resource or object that q asks for. On success it
-// returns a filter, which reports whether the user may read a given key. It also sets q.prefix.
-func (a *versionAuthorizer) check(ctx context.Context, q *query) (visible func(key []byte) (bool, error), err error) {
+// A reader is the user who reads versions in one request.
+type reader struct {
+	// mayRead reports whether the user may read a key.
+	mayRead func(key []byte) (bool, error)
+	// direct is the user of the store. It is zero for a user of kube-apiserver.
+	direct gateway.Caller
+	// kube is nil for a user of the store.
+	kube *kubeUser
+}
+
+// check returns an error if the user lacks permission to read the resource or object that q asks for. It also sets q.prefix.
+func (a *versionAuthorizer) check(ctx context.Context, q *query) (r reader, err error) {
 	info, ok := request.UserFrom(ctx)
 	if !ok {
-		return nil, apierrors.NewUnauthorized("the request has no authenticated user")
+		return r, apierrors.NewUnauthorized("the request has no authenticated user")
 	}
 	if q.prefix, err = a.chooser.prefixFor(ctx); err != nil {
-		return nil, err
+		return r, err
 	}
 	named := objectRef{path: q.path, namespace: q.namespace, name: q.name}
 	allowed := q.path == ""
 	if by, ok := info.(*caller); ok {
 		if !by.seesValues {
-			return nil, apierrors.NewForbidden(v1alpha1.GroupVersion.WithResource("objectversions").GroupResource(), "",
+			return r, apierrors.NewForbidden(v1alpha1.GroupVersion.WithResource("objectversions").GroupResource(), "",
 				errors.New("unauthenticated clients can read objects only through localhost; "+
 					"to allow other addresses, enable authentication or require client certificates"))
 		}
 		allowed = allowed || by.MayRead(named.keys(q.prefix))
-		visible = func(key []byte) (bool, error) {
+		r.direct = by.Caller
+		r.mayRead = func(key []byte) (bool, error) {
 			ok, err := by.Visible(key)
 			if err != nil {
 				return false, apierrors.NewForbidden(resourceAt(q.path), q.name, errRevoked)
@@ -69,8 +80,9 @@ func (a *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 			return ok, nil
 		}
 	} else {
-		by := &kubeUser{versionAuthorizer: a, userInfo: info, decisions: map[objectRef]bool{}}
-		visible = func(key []byte) (bool, error) {
+		by := &kubeUser{versionAuthorizer: a, userInfo: info, decisions: map[review]bool{}, creations: map[objectRef]int64{}}
+		r.kube = by
+		r.mayRead = func(key []byte) (bool, error) {
 			return by.mayReadAny(ctx, q.enclosingRefs(objectRefOf(q.prefix, key))...)
 		}
 		if !allowed {
@@ -81,7 +93,7 @@ func (a *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 	if err == nil && !allowed {
 		err = apierrors.NewForbidden(resourceAt(q.path), q.name, errors.New("to read the versions of an object, you need permission to read that object"))
 	}
-	return visible, err
+	return r, err
 }
 
 // enclosingRefs returns the scopes in which to check the user's permission to read an object. For a Pod, these might be
@@ -115,43 +127,58 @@ const maxReviews = 2000
 type kubeUser struct {
 	*versionAuthorizer
 	userInfo  user.Info
-	decisions map[objectRef]bool
+	decisions map[review]bool
+	// creations caches the results of creationOf.
+	creations map[objectRef]int64
+}
+
+// A review asks kube-apiserver whether a user may apply a verb to a scope.
+type review struct {
+	verb string
+	objectRef
+}
+
+// verbFor returns the verb that is needed to read the named object, or all objects if name is empty.
+func verbFor(name string) string {
+	if name == "" {
+		return "list"
+	}
+	return "get"
 }
 
 // mayReadAny reports whether the user may read any of refs. It fails if kube-apiserver does not answer, so that a list
 // never silently omits objects.
 func (u *kubeUser) mayReadAny(ctx context.Context, refs ...objectRef) (bool, error) {
 	for _, ref := range refs {
-		allowed, ok := u.decisions[ref]
-		if !ok {
-			if len(u.decisions) == maxReviews {
-				return false, apierrors.NewBadRequest("the request needs permission checks in too many namespaces; " +
-					"narrow it to a namespace or a resource")
-			}
-			decision, _, err := u.kube.Authorize(ctx, u.attributes(ref))
-			if err != nil {
-				return false, err
-			}
-			allowed = decision == authorizer.DecisionAllow
-			u.decisions[ref] = allowed
-		}
-		if allowed {
-			return true, nil
+		if allowed, err := u.may(ctx, review{verbFor(ref.name), ref}); allowed || err != nil {
+			return allowed, err
 		}
 	}
 	return false, nil
 }
 
+func (u *kubeUser) may(ctx context.Context, r review) (bool, error) {
+	if allowed, ok := u.decisions[r]; ok {
+		return allowed, nil
+	}
+	if len(u.decisions) == maxReviews {
+		return false, apierrors.NewBadRequest("the request needs permission checks in too many namespaces; " +
+			"narrow it to a namespace or a resource")
+	}
+	decision, _, err := u.kube.Authorize(ctx, u.attributes(r))
+	if err != nil {
+		return false, err
+	}
+	u.decisions[r] = decision == authorizer.DecisionAllow
+	return u.decisions[r], nil
+}
+
 // attributes returns the input for kube-apiserver's authorizer: a request by the user to read the given scope.
-func (u *kubeUser) attributes(ref objectRef) authorizer.AttributesRecord {
+func (u *kubeUser) attributes(ref review) authorizer.AttributesRecord {
 	resource := resourceAt(ref.path)
 	a := authorizer.AttributesRecord{
-		User: u.userInfo, Verb: "list", Namespace: ref.namespace, APIGroup: resource.Group, APIVersion: "*", Resource: resource.Resource,
-		ResourceRequest: true,
-	}
-	if ref.name != "" {
-		a.Verb = "get"
-		a.Name = ref.name
+		User: u.userInfo, Verb: ref.verb, Namespace: ref.namespace, APIGroup: resource.Group, APIVersion: "*", Resource: resource.Resource,
+		Name: ref.name, ResourceRequest: true,
 	}
 	if ref.path == namespacesPath {
 		a.Namespace = ref.name // kube-apiserver authorizes the Namespace "x" as an object in namespace x.

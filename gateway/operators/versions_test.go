@@ -19,7 +19,7 @@ func TestWrappedStatus(t *testing.T) {
 
 // A key with an empty segment in its resource names no object, so a list of versions must skip it.
 func TestKeysWithEmptySegmentAreSkipped(t *testing.T) {
-	p := &page{versions: &versions{cfg: &Config{}}, query: &query{prefix: "/registry"}, mayRead: func([]byte) (bool, error) { return true, nil }}
+	p := &page{versions: &versions{cfg: &Config{}}, query: &query{prefix: "/registry"}, user: reader{mayRead: func([]byte) (bool, error) { return true, nil }}}
 	for key, want := range map[string]bool{"/registry/pods/shop/a": true, "/registry//a": false, "/registry/example.com//a": false} {
 		got, err := p.visible([]byte(key))
 		require.NoError(t, err)

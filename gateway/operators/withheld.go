@@ -34,7 +34,7 @@ type withheldScan struct {
 // listWithheld answers a query with v1alpha1.FieldWithheld.
 func (s *versions) listWithheld(ctx context.Context, q *query) (*v1alpha1.ObjectVersionList, error) {
 	list := &v1alpha1.ObjectVersionList{Items: []v1alpha1.ObjectVersion{}}
-	mayRead, err := s.authorizer.check(ctx, q)
+	user, err := s.authorizer.check(ctx, q)
 	if err != nil {
 		return nil, err
 	}
@@ -53,7 +53,7 @@ func (s *versions) listWithheld(ctx context.Context, q *query) (*v1alpha1.Object
 		return nil, slotError(err)
 	}
 	defer done()
-	scan := &withheldScan{query: q, mayRead: mayRead, found: map[string]bool{}}
+	scan := &withheldScan{query: q, mayRead: user.mayRead, found: map[string]bool{}}
 	r.Visible = scan.isHidden
 	err = s.cfg.Source.Versions(ctx, &r, func(h *member.VersionsHead) error {
 		scan.start = h.From

@@ -56,7 +56,7 @@ rules:
     verbs: [get, list, watch]
 ---
 # A user who may view a namespace may read its history, but only for objects that the user may
-# read. With this role that excludes Secrets.
+# read. With this role that excludes Secrets. An earlier namespace of the same name stays closed.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

@@ -95,6 +95,9 @@ func (st *State) GrantRole(name, role string) ([]Write, error) {
 	u := *old
 	u.Roles = append(slices.Clone(u.Roles), role)
 	slices.Sort(u.Roles)
+	if role == Root {
+		u.PasswordRevision = st.revision + 1 // An older JSON Web Token must not become an administrator's.
+	}
 	return st.withNextRevision(userRow(&u)), nil
 }
 
@@ -110,7 +113,7 @@ func (st *State) RevokeRole(name, role string) ([]Write, error) {
 	if !u.HasRole(role) {
 		return nil, ErrRoleNotGranted
 	}
-	return st.withNextRevision(userRow(u.withoutRole(role))), nil
+	return st.withNextRevision(userRow(st.withoutRole(u, role))), nil
 }
 
 // AddRole adds a role.
@@ -135,7 +138,7 @@ func (st *State) DeleteRole(name string) ([]Write, error) {
 	writes := []Write{{Key: rolePrefix + name}}
 	for _, user := range st.Users() {
 		if u := &st.users[user].User; u.HasRole(name) {
-			writes = append(writes, userRow(u.withoutRole(name)))
+			writes = append(writes, userRow(st.withoutRole(u, name)))
 		}
 	}
 	return st.withNextRevision(writes...), nil
@@ -153,7 +156,7 @@ func (st *State) GrantPermission(role string, p *Permission) ([]Write, error) {
 	if old == nil {
 		return nil, ErrRoleNotFound
 	}
-	return st.withNextRevision(roleRow(&Role{Name: role, Permissions: grant(old.Permissions, *p)})), nil
+	return st.withNextRevision(roleRow(&Role{Name: role, Permissions: grant(old.Permissions, *p), RangesSince: old.RangesSince})), nil
 }
 
 // RevokePermission removes a role's permissions for exactly this range.
@@ -168,7 +171,7 @@ func (st *State) RevokePermission(role string, key, end []byte) ([]Write, error)
 	if len(remaining) == len(old.Permissions) {
 		return nil, ErrPermissionNotGranted
 	}
-	return st.withNextRevision(roleRow(&Role{Name: role, Permissions: remaining})), nil
+	return st.withNextRevision(roleRow(&Role{Name: role, Permissions: remaining, RangesSince: old.RangesSince})), nil
 }
 
 // withNextRevision appends a write that increments the auth revision.
@@ -176,9 +179,10 @@ func (st *State) withNextRevision(writes ...Write) []Write {
 	return append(writes, row(metaKey, metaRow{Enabled: st.enabled, Revision: st.revision + 1}))
 }
 
-// withoutRole returns a copy of u that lacks the given role.
-func (u *User) withoutRole(role string) *User {
+// withoutRole returns a copy of u that lacks the given role, and whose tokens are invalid.
+func (st *State) withoutRole(u *User, role string) *User {
 	v := *u
+	v.PasswordRevision = st.revision + 1
 	v.Roles = slices.DeleteFunc(slices.Clone(u.Roles), func(r string) bool { return r == role })
 	return &v
 }

@@ -7,6 +7,19 @@ type Identity struct {
 	Revision uint64
 }
 
+// CheckToken returns an error unless a token with this identity is still good for any request. An administrator's token
+// survives changes of other users and of roles, so that one login is enough to set them up.
+func (st *State) CheckToken(identity Identity) error {
+	if identity.Revision == st.revision {
+		return nil
+	}
+	// A revision from the future may stem from before a restore, and would outlive the next changes of the password.
+	if u := st.users[identity.User]; u != nil && u.IsRoot() && u.PasswordRevision <= identity.Revision && identity.Revision < st.revision {
+		return nil
+	}
+	return ErrAuthOldRevision
+}
+
 // CheckRange returns an error unless the caller may read [key, end). An empty end selects a single key.
 func (st *State) CheckRange(identity Identity, key, end []byte) error {
 	return st.check(identity, key, end, false)
@@ -48,7 +61,7 @@ func (st *State) check(identity Identity, key, end []byte, write bool) error {
 	return nil
 }
 
-// CheckAdmin returns an error unless the caller is an administrator. Like etcd, it ignores the caller's auth revision.
+// CheckAdmin returns an error unless the caller is an administrator. [State.CheckToken] checks the auth revision.
 func (st *State) CheckAdmin(identity Identity) error {
 	if !st.enabled {
 		return nil

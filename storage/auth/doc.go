@@ -14,6 +14,7 @@
 //	change.go         the methods that validate a change and return the rows to write
 //	check.go          Identity, the checks of a caller's access, and the password hash for a login
 //	permission.go     Permission, and sets of key ranges
+//	grants.go         the dates of grants, which limit how far back a user may read
 //	etcd.go           conversion to and from the buckets of etcd's snapshot files
 //	token.go          the Tokens interface, and the choice of an implementation by --auth-token
 //	simple_tokens.go  --auth-token=simple: format, signing and verification
@@ -27,9 +28,11 @@
 //  1. Every change of users, roles, permissions and passwords raises the auth revision by one. As in
 //     etcd, disabling authentication also raises the auth revision, but enabling it does not.
 //  2. An Identity is outdated once the auth revision rises. Requests that use that Identity to access keys then
-//     fail with ErrAuthOldRevision.
-//  3. With --auth-token=simple, a token becomes invalid when its user is deleted, the password changes, or
-//     authentication is disabled.
+//     fail with ErrAuthOldRevision. So do all other requests, unless the user is an administrator.
+//  3. A token of any kind becomes invalid when its user is deleted, gets a new password, loses a role or gets the root
+//     role. A simple token also does when authentication is disabled.
+//  4. A right to read opens no version that was replaced or deleted before the right was granted, unless the user may
+//     read everything. Older releases ignore the dates of grants, and drop those in a row that they rewrite.
 //
 // # Errors
 //

@@ -2,6 +2,7 @@ package auth
 
 import (
 	"encoding/binary"
+	"encoding/json"
 	"fmt"
 	"maps"
 	"slices"
@@ -18,7 +19,34 @@ const (
 
 	rowEnabled  = "authEnabled"
 	rowRevision = "authRevision"
+	// rowDates holds a grantDates, if any grant has a date. etcd ignores this row.
+	rowDates = "pebbledashGrantDates"
 )
+
+// grantDates holds what etcd's users and roles have no fields for. Its JSON form is part of the file format.
+type grantDates struct {
+	// Revision is the auth revision to which the dates belong. They are void if etcd has changed users or roles since.
+	Revision uint64 `json:"revision"`
+	// Users has the RolesSince of users.
+	Users map[string]map[string]int64 `json:"users,omitempty"`
+	// Roles has the RangesSince of roles.
+	Roles map[string]map[string]int64 `json:"roles,omitempty"`
+}
+
+func (st *State) grantDates() grantDates {
+	dates := grantDates{Revision: st.revision, Users: map[string]map[string]int64{}, Roles: map[string]map[string]int64{}}
+	for name, u := range st.users {
+		if len(u.RolesSince) > 0 {
+			dates.Users[name] = u.RolesSince
+		}
+	}
+	for name, r := range st.roles {
+		if len(r.RangesSince) > 0 {
+			dates.Roles[name] = r.RangesSince
+		}
+	}
+	return dates
+}
 
 // Buckets returns the state in etcd's format, by bucket and key. It omits the signing secret, so
 // that a snapshot cannot be used to forge tokens.
@@ -52,13 +80,11 @@ func (st *State) Buckets() (map[string]map[string][]byte, error) {
 		}
 		roles[name] = data
 	}
-	return map[string]map[string][]byte{
-		bucketAuth: {
-			rowEnabled:  {enabled},
-			rowRevision: binary.BigEndian.AppendUint64(nil, st.revision),
-		},
-		bucketUsers: users, bucketRoles: roles,
-	}, nil
+	settings := map[string][]byte{rowEnabled: {enabled}, rowRevision: binary.BigEndian.AppendUint64(nil, st.revision)}
+	if dates := st.grantDates(); len(dates.Users)+len(dates.Roles) > 0 {
+		settings[rowDates] = row(rowDates, dates).Value
+	}
+	return map[string]map[string][]byte{bucketAuth: settings, bucketUsers: users, bucketRoles: roles}, nil
 }
 
 // FromBuckets converts the auth data in etcd's bbolt buckets to rows of our auth table, in a fixed order. It returns no
@@ -80,13 +106,22 @@ func FromBuckets(buckets map[string]map[string][]byte) ([]Write, error) {
 	if len(users) == 0 && len(roles) == 0 && m == (metaRow{Revision: firstRevision}) {
 		return nil, nil
 	}
+	var dates grantDates
+	if row := buckets[bucketAuth][rowDates]; len(row) > 0 {
+		if err := json.Unmarshal(row, &dates); err != nil {
+			return nil, fmt.Errorf("auth: cannot decode the dates of grants: %w", err)
+		}
+	}
+	if dates.Revision != m.Revision {
+		dates = grantDates{}
+	}
 	writes := []Write{row(metaKey, m)}
 	for _, name := range slices.Sorted(maps.Keys(roles)) {
 		var from authpb.Role
 		if err := proto.Unmarshal(roles[name], &from); err != nil {
 			return nil, fmt.Errorf("auth: cannot decode role %q: %w", name, err)
 		}
-		to := Role{Name: name}
+		to := Role{Name: name, RangesSince: dates.Roles[name]}
 		for _, p := range from.KeyPermission {
 			to.Permissions = append(to.Permissions, Permission{PermissionType(p.PermType), p.Key, p.RangeEnd})
 		}
@@ -100,7 +135,7 @@ func FromBuckets(buckets map[string]map[string][]byte) ([]Write, error) {
 		slices.Sort(from.Roles)
 		writes = append(writes, row(userPrefix+name, User{
 			Name: name, Password: from.Password, NoPassword: from.Options.GetNoPassword(),
-			Roles: from.Roles, PasswordRevision: m.Revision,
+			Roles: from.Roles, RolesSince: dates.Users[name], PasswordRevision: m.Revision,
 		}))
 	}
 	return writes, nil

@@ -17,8 +17,7 @@ import (
 
 // jwts issues and verifies JSON web tokens. A token holds the user's name and the auth revision at login.
 //
-// Any change of users or roles raises the auth revision. A token issued before the change can no longer read or write
-// keys, but remains valid for admin requests until it expires.
+// Any change of users or roles raises the auth revision. [State.CheckToken] then refuses the tokens from before it.
 type jwts struct {
 	method  jwt.SigningMethod
 	private any // nil if this server only verifies tokens

@@ -2,6 +2,7 @@ package auth
 
 import (
 	"bytes"
+	"fmt"
 	"slices"
 	"sort"
 )
@@ -32,6 +33,12 @@ var unboundedEnd = []byte{0}
 func (p *Permission) isValid() bool {
 	return len(p.Key) > 0 && (len(p.End) == 0 || bytes.Equal(p.End, unboundedEnd) || bytes.Compare(p.Key, p.End) < 0)
 }
+
+// reads reports whether p permits reading.
+func (p *Permission) reads() bool { return p.Type == ReadOnly || p.Type == ReadWrite }
+
+// rangeName names p's keys in Role.RangesSince. It is part of the file format.
+func (p *Permission) rangeName() string { return fmt.Sprintf("%x-%x", p.Key, p.End) }
 
 // grant returns a copy of permissions with p added.
 func grant(permissions []Permission, p Permission) []Permission {

@@ -54,7 +54,7 @@ type seenToken struct {
 //	processID  uint64   a random number that the issuer chose at startup
 //	serial     uint64   counts the tokens issued since that startup
 //	issued     int64    the time of issue, in Unix seconds on the issuer's clock
-//	revision   uint64   the auth revision at which the user's password was set
+//	revision   uint64   the user's PasswordRevision
 //	user       bytes    the user's name
 //	signature  32 bytes HMAC-SHA256 of the fields above
 //

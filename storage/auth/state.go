@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -48,7 +49,10 @@ type User struct {
 	NoPassword bool `json:"no_password,omitempty"`
 	// Roles holds the names of the user's roles, sorted.
 	Roles []string `json:"roles,omitempty"`
-	// PasswordRevision is the auth revision at which the user was created or the password was last changed.
+	// RolesSince has, by role, the store's revision at which the user got the role; see [State.DateGrants].
+	RolesSince map[string]int64 `json:"granted,omitempty"`
+	// PasswordRevision is the auth revision before which the user's tokens are invalid. It rises when the user is created,
+	// gets a new password, loses a role, or gets the root role.
 	PasswordRevision uint64 `json:"since"`
 }
 
@@ -66,6 +70,8 @@ type Role struct {
 	Name string `json:"name"`
 	// Permissions are sorted by key.
 	Permissions []Permission `json:"permissions,omitempty"`
+	// RangesSince has, by key range, the store's revision at which the role got the right to read it; see [State.DateGrants].
+	RangesSince map[string]int64 `json:"granted,omitempty"`
 }
 
 // State holds the users, roles and permissions at one version of the auth table (see Table).
@@ -85,6 +91,8 @@ type account struct {
 	User
 	once        sync.Once
 	read, write spans
+	// grants has the parts of read, oldest first.
+	grants []readGrant
 }
 
 // Load builds a State from the auth table. It keeps no reference to rows.
@@ -169,8 +177,9 @@ func (st *State) permittedKeys(a *account) (read, write spans) {
 					continue // An old etcd may have stored a permission with an empty key, which grants nothing.
 				}
 				s := spanOf(p)
-				if p.Type == ReadOnly || p.Type == ReadWrite {
+				if p.reads() {
 					a.read = append(a.read, s)
+					a.grants = append(a.grants, readGrant{s, max(role.RangesSince[p.rangeName()], a.RolesSince[name])})
 				}
 				if p.Type == WriteOnly || p.Type == ReadWrite {
 					a.write = append(a.write, s)
@@ -179,6 +188,7 @@ func (st *State) permittedKeys(a *account) (read, write spans) {
 		}
 		a.read = a.read.merge()
 		a.write = a.write.merge()
+		slices.SortFunc(a.grants, func(x, y readGrant) int { return cmp.Compare(x.since, y.since) })
 	})
 	return a.read, a.write
 }

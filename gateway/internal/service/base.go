@@ -129,9 +129,16 @@ func (s *Base) FillHeader(h *pb.ResponseHeader, revision int64) {
 	h.RaftTerm = s.Position.Term()
 }
 
-// CheckPermission checks the caller against a rule, using this member's local copy of the users and roles.
+// CheckPermission checks the caller against a rule. It needs no quorum; see [users.Authority.Check].
 func (s *Base) CheckPermission(ctx context.Context, may users.Rule) error {
 	_, err := s.Users.Check(ctx, may)
+	return rpcerr.ToGRPC(err)
+}
+
+// CheckAdmin fails unless the caller is an administrator. Unlike CheckPermission, it also asks the cluster if this member
+// knows no users, so use it for rare requests that change something. It needs no quorum.
+func (s *Base) CheckAdmin(ctx context.Context) error {
+	_, err := s.Users.CheckRecent(ctx, users.Admin)
 	return rpcerr.ToGRPC(err)
 }
 

@@ -8,6 +8,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/throttle"
 	"github.com/pebbledash/pebbledash/storage/auth"
@@ -22,7 +25,15 @@ type Store interface {
 	WriteRecords(ctx context.Context, table string, version int64, writes []mvcc.RecordWrite) (now int64, err error)
 	ReadIndex(ctx context.Context) (revision int64, err error)
 	LeaseKeys(id int64) ([][]byte, error)
+	Leader() uint64
 }
+
+// confirmTimeout limits the attempt to confirm this member's users and roles, for a request that must also work without
+// a quorum. It is below the 5 seconds for which etcdctl waits.
+const confirmTimeout = 2 * time.Second
+
+var errBehind = status.Error(codes.Unavailable,
+	"pebbledash: this member has not yet applied the latest change of users or roles; try again, or use another member")
 
 // Config configures an Authority.
 type Config struct {
@@ -55,7 +66,13 @@ type Authority struct {
 	state atomic.Pointer[auth.State]
 	// invalidations is the number of calls to Invalidate. Hold stateMu to change this field.
 	invalidations atomic.Uint64
-	// stateMu serializes Invalidate and maybeCache. Its holder must not read the store or take another lock.
+	// hasConfirmed is set once recent has reached the cluster.
+	hasConfirmed atomic.Bool
+	// unchanged is canceled and replaced by Invalidate. stateMu guards it.
+	unchanged context.Context //nolint:containedctx // It stands for one version of the table.
+	// endUnchanged cancels unchanged. stateMu guards it.
+	endUnchanged context.CancelFunc
+	// stateMu serializes Invalidate and maybeCache. Its holder must not read the store, and takes only the locks of contexts.
 	stateMu sync.Mutex
 	// mu is held while auth.Table is read from the store. It is taken before stateMu and the store's locks.
 	mu sync.Mutex
@@ -64,7 +81,9 @@ type Authority struct {
 // New returns an Authority that loads the users and roles on first use.
 func New(cfg Config) *Authority {
 	cfg.BcryptCost = bcryptCost(cfg.BcryptCost, cfg.Logger)
-	return &Authority{cfg: cfg}
+	a := &Authority{cfg: cfg}
+	a.unchanged, a.endUnchanged = context.WithCancel(context.Background())
+	return a
 }
 
 // Invalidate drops the cached users and roles. It must be called after each change of auth.Table.
@@ -73,6 +92,15 @@ func (a *Authority) Invalidate() {
 	defer a.stateMu.Unlock()
 	a.invalidations.Add(1)
 	a.state.Store(nil)
+	a.endUnchanged()
+	a.unchanged, a.endUnchanged = context.WithCancel(context.Background())
+}
+
+// UntilChange returns a context that ends at the next change of users or roles on this member.
+func (a *Authority) UntilChange() context.Context {
+	a.stateMu.Lock()
+	defer a.stateMu.Unlock()
+	return a.unchanged
 }
 
 // Current returns the users and roles that this member has applied.
@@ -117,10 +145,34 @@ func (a *Authority) latest(ctx context.Context) (*auth.State, error) {
 	if err != nil {
 		return nil, err
 	}
-	if st := a.Current(); st.Version() == version {
-		return st, nil
+	return a.stateOf(version, rows), nil
+}
+
+// recent is like latest, but needs no quorum: a member that cannot reach the others keeps its users and roles. It fails if
+// the member knows that they are out of date, and cannot catch up.
+func (a *Authority) recent(ctx context.Context) (*auth.State, error) {
+	if a.cfg.Store.Leader() == 0 {
+		return a.Current(), nil
 	}
-	return a.load(version, rows, nil), nil
+	bounded, cancel := context.WithTimeout(ctx, confirmTimeout)
+	defer cancel()
+	version, rows, err := a.cfg.Store.LinearizableRecords(bounded, auth.Table)
+	if err == nil {
+		a.hasConfirmed.Store(true)
+		return a.stateOf(version, rows), nil
+	}
+	if st := a.Current(); st.Version() >= version {
+		return st, ctx.Err() // A caller must not skip the attempt with a short deadline.
+	}
+	return nil, errBehind
+}
+
+// stateOf decodes the table, unless this version is cached.
+func (a *Authority) stateOf(version int64, rows map[string][]byte) *auth.State {
+	if st := a.Current(); st.Version() == version {
+		return st
+	}
+	return a.load(version, rows, nil)
 }
 
 // load decodes the table of users and roles. The argument err is the error, if any, from reading the table. If reading
@@ -137,9 +189,31 @@ func (a *Authority) load(version int64, rows map[string][]byte, err error) *auth
 	return st
 }
 
-// Check identifies the caller, and checks its permission against this member's users and roles, which may be stale. Use
-// it for requests that return only local data, or that etcd also checks locally.
+// Check identifies the caller, and checks its permission. It is [Authority.CheckRecent], except that it asks no other
+// member as long as this one has never seen a user or a role.
 func (a *Authority) Check(ctx context.Context, may Rule) (Caller, error) {
+	if a.Current().Version() == 0 {
+		return a.CheckLocal(ctx, may)
+	}
+	return a.CheckRecent(ctx, may)
+}
+
+// CheckRecent is like CheckLatest, but uses this member's users and roles if it cannot reach a quorum.
+func (a *Authority) CheckRecent(ctx context.Context, may Rule) (Caller, error) {
+	st, err := a.recent(ctx)
+	if err != nil {
+		return Caller{}, err
+	}
+	by, err := a.identify(ctx, st)
+	if err != nil {
+		return by, err
+	}
+	return by, may(by)
+}
+
+// CheckLocal checks the caller against this member's users and roles, which may be stale. Use it only for frequent
+// requests that are checked again later.
+func (a *Authority) CheckLocal(ctx context.Context, may Rule) (Caller, error) {
 	by, err := a.Identify(ctx)
 	if err != nil {
 		return by, err
@@ -171,15 +245,7 @@ func (a *Authority) Write(ctx context.Context, by Caller, may Rule, fn func(chec
 // NB: Read calls fn again if fn returns evaluate.ErrRecordsChanged. So fn must not return that error once it has sent
 // data to the client.
 func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may Rule, fn func(checked evaluate.TableVersion) error) error {
-	return a.run(ctx, by, serializable, func(by Caller) error {
-		err := may(by)
-		if err == nil && by.Identity.Revision > by.State.Revision() {
-			// The token is newer than this member's copy of the users and roles. Refuse the read with the same error as
-			// etcd, although the error's name suggests an old token.
-			err = auth.ErrAuthOldRevision
-		}
-		return err
-	}, fn)
+	return a.run(ctx, by, serializable, may, fn)
 }
 
 // run implements Write and Read. If permission is denied, this member's copy of the users and roles may just be stale.
@@ -212,6 +278,9 @@ func (a *Authority) Change(ctx context.Context, fn func(*auth.State) ([]auth.Wri
 			return err
 		}
 		writes, err := fn(by.State)
+		if err == nil {
+			writes, err = by.State.DateGrants(writes, func() (int64, error) { return a.cfg.Store.ReadIndex(ctx) })
+		}
 		if err != nil || len(writes) == 0 {
 			return err
 		}

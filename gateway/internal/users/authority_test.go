@@ -67,6 +67,7 @@ func (f *fakeStore) ReadIndex(context.Context) (int64, error) {
 func (*fakeStore) LeaseKeys(int64) ([][]byte, error) { return [][]byte{[]byte("b")}, nil }
 func (*fakeStore) TimeOf(uint64) (time.Time, bool)   { return clock.Real{}.Now(), true }
 func (*fakeStore) TokenKeys(uint64) [][]byte         { return [][]byte{[]byte("key")} }
+func (*fakeStore) Leader() uint64                    { return 1 }
 func (*fakeStore) SupportsTokenKeys() bool           { return true }
 
 func newAuthority(t *testing.T) (*Authority, *fakeStore) {
@@ -190,7 +191,7 @@ func TestHashPasswordUsesTheLatestUsers(t *testing.T) {
 	_, err := a.HashPassword(ctx, "p")
 	require.ErrorIs(t, err, auth.ErrPermissionDenied)
 	apply(t, a, func(st *auth.State) ([]auth.Write, error) { return st.GrantRole("alice", "root") })
-	_, err = a.HashPassword(ctx, "p")
+	_, err = a.HashPassword(logIn(t, a, "alice"), "p")
 	require.NoError(t, err)
 }
 
@@ -317,7 +318,7 @@ func TestRevocationAffectsRunningRequest(t *testing.T) {
 		require.NoError(t, err, "an unrelated change must not end the request")
 		require.Equal(t, want, visible)
 	}
-	apply(t, a, func(st *auth.State) ([]auth.Write, error) { return st.RevokeRole("alice", "role") })
+	apply(t, a, func(st *auth.State) ([]auth.Write, error) { return st.RevokePermission("role", []byte("a"), nil) })
 	a.Invalidate()
 	_, err = alice.Visible([]byte("a"))
 	require.ErrorIs(t, err, auth.ErrPermissionDenied)

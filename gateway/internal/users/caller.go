@@ -45,7 +45,12 @@ func (c Caller) TableVersion() evaluate.TableVersion {
 
 // Identify returns the caller of a gRPC call. It may block to fetch the latest users.
 func (a *Authority) Identify(ctx context.Context) (Caller, error) {
-	by, err := a.identify(ctx, a.Current())
+	return a.identifyFrom(ctx, a.Current())
+}
+
+// identifyFrom identifies the caller with the given users and roles. If that fails, it tries the latest.
+func (a *Authority) identifyFrom(ctx context.Context, known *auth.State) (Caller, error) {
+	by, err := a.identify(ctx, known)
 	if err == nil {
 		return by, nil
 	}
@@ -84,27 +89,37 @@ func (a *Authority) IdentifyLatest(ctx context.Context) (Caller, error) {
 // A request that has blocked for any reason must call Recheck before sending data, because the permission may have been
 // revoked in the meantime.
 func (c Caller) Recheck(may Rule) error {
-	if c.authority == nil {
+	if !c.IsOutdated() {
 		return nil
 	}
+	now, err := c.Refreshed()
+	if err != nil {
+		return err
+	}
+	return may(now)
+}
+
+// IsOutdated reports whether the users or roles may have changed on this member since the caller was identified.
+func (c Caller) IsOutdated() bool {
+	return c.authority != nil && mayBeNewer(c.authority.Current(), c.State)
+}
+
+// Refreshed returns the caller with this member's current users and roles. It fails if a change has ended the caller's
+// token, but not if the token has merely expired.
+//
+// REQUIRES: c.IsOutdated().
+func (c Caller) Refreshed() (Caller, error) {
 	st := c.authority.Current()
-	if !mayBeNewer(st, c.State) {
-		return nil
-	}
 	// Identify the caller again if authentication was off, because the credentials were ignored then. Do the same if
-	// the user was recreated or has a new password, because the credentials may be outdated.
+	// the user's tokens have ended, because the credentials may be one of them.
 	if u, err := st.User(c.User()); !c.State.Enabled() || (err == nil && u.PasswordRevision > c.State.Revision()) {
-		now, err := c.authority.identify(c.callCtx, st)
-		if err != nil {
-			return err
-		}
-		return may(now)
+		return c.authority.identify(c.callCtx, st)
 	}
 	c.State = st
 	if c.Identity.Revision != 0 {
 		c.Identity.Revision = st.Revision()
 	}
-	return may(c)
+	return c, nil
 }
 
 // PredatesUsers reports whether the first users or roles might have appeared on this member since the caller was
@@ -134,7 +149,7 @@ func (a *Authority) identify(ctx context.Context, st *auth.State) (Caller, error
 		if !ok {
 			return by, auth.ErrInvalidAuthToken
 		}
-		return by, nil
+		return by, st.CheckToken(by.Identity)
 	}
 	if name, ok := a.commonName(ctx); ok {
 		by.Identity = auth.Identity{User: name, Revision: st.Revision()}

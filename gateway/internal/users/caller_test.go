@@ -39,7 +39,7 @@ func TestRecheckWithUnreadableUsers(t *testing.T) {
 	require.ErrorIs(t, alice.RecheckRange(key, nil), auth.ErrPermissionDenied)
 	require.Error(t, root.Recheck(Admin))
 	require.ErrorIs(t, anonymous.RecheckRange(key, nil), auth.ErrUserEmpty)
-	require.ErrorIs(t, a.RecheckStream(t.Context(), anonymous, &pb.RangeRequest{Key: key}), auth.ErrUserEmpty)
+	require.ErrorIs(t, anonymous.RecheckStream(&pb.RangeRequest{Key: key}), auth.ErrUserEmpty)
 
 	a.cfg.Store = store
 	require.NoError(t, alice.RecheckRange(key, nil))

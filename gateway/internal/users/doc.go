@@ -20,12 +20,14 @@
 //
 //  1. Once the revocation of a permission is acknowledged, it applies to all later writes and linearizable reads of
 //     keys. This holds on every member, even on a lagging member that still believes that authentication is off. Long
-//     requests (snapshots, backups, history and search) check the permission again before they send data
-//     ([Caller.Recheck]). So they never send data that was written after the revocation.
-//  2. A revocation need not stop a write that has already passed its check. Open watches continue, as in etcd.
+//     requests (watches, snapshots, backups, history and search) check the permission again before they send data
+//     ([Caller.Recheck]). Other requests first catch up with the cluster, if it can be reached ([Authority.Check]). Only
+//     serializable reads, watches and lease renewals go by what the member has applied.
+//  2. A revocation need not stop a write that has already passed its check.
 //  3. If the auth table is unreadable, all permissions are denied, and running requests fail at their next
 //     [Caller.Recheck]. Requests that need a login but no permission, such as Status and MemberList, keep working.
 //  4. While authentication is off, a check allocates nothing and reads no metadata.
+//  5. Every read of old versions is limited by [Caller.ReadableSince].
 //
 // All methods may be called concurrently.
 package users

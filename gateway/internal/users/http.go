@@ -25,9 +25,17 @@ type LogIn func(ctx context.Context, name, password string) (token string, err e
 // IdentifyHTTP returns the caller of an HTTP request. The Authorization header overrides the client certificate.
 func (a *Authority) IdentifyHTTP(r *http.Request, logIn LogIn) (Caller, error) {
 	ctx := r.Context()
+	st := a.Current()
+	// HTTP is served from the start, when a joining member has not yet seen the cluster's users.
+	if st.Version() > 0 || !a.hasConfirmed.Load() {
+		var err error
+		if st, err = a.recent(ctx); err != nil {
+			return Caller{}, err
+		}
+	}
 	md := metadata.MD{}
-	if name, password, ok := r.BasicAuth(); ok && a.Current().Enabled() {
-		token, err := a.tokenFor(ctx, name, password, logIn)
+	if name, password, ok := r.BasicAuth(); ok && st.Enabled() {
+		token, err := a.tokenFor(ctx, st, name, password, logIn)
 		if err != nil {
 			return Caller{}, err
 		}
@@ -39,7 +47,7 @@ func (a *Authority) IdentifyHTTP(r *http.Request, logIn LogIn) (Caller, error) {
 	if r.TLS != nil {
 		ctx = peer.NewContext(ctx, &peer.Peer{AuthInfo: credentials.TLSInfo{State: *r.TLS}})
 	}
-	by, err := a.Identify(ctx)
+	by, err := a.identifyFrom(ctx, st)
 	if err == nil {
 		err = Authenticated(by)
 	}
@@ -92,12 +100,11 @@ func isIPOrLocalhost(host string) bool {
 
 // tokenFor exchanges a password for a token. It caches tokens, because password checks are slow and browsers and
 // kubectl send the password with every request.
-func (a *Authority) tokenFor(ctx context.Context, name, password string, logIn LogIn) (string, error) {
+func (a *Authority) tokenFor(ctx context.Context, st *auth.State, name, password string, logIn LogIn) (string, error) {
 	if token, ok := a.logins.get(name, password); ok {
 		// Reuse the cached token only if it is valid and has the current auth revision. After a change of users or
 		// roles, an older JSON Web Token passes Verify but no longer grants any permissions.
-		st := a.Current()
-		if claims, valid := a.cfg.Tokens.Verify(st, token); valid && claims.Revision >= st.Revision() {
+		if claims, valid := a.cfg.Tokens.Verify(st, token); valid && claims.Revision == st.Revision() {
 			return token, nil
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/pebbledash/pebbledash/storage/auth"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // A request needs:
@@ -30,6 +31,26 @@ func Admin(by Caller) error { return by.State.CheckAdmin(by.Identity) }
 
 // CheckRange checks that the caller may read the keys in [key, end). If end is empty, it checks a single key.
 func (c Caller) CheckRange(key, end []byte) error { return c.State.CheckRange(c.Identity, key, end) }
+
+// CheckRead is like CheckRange, but also checks the request's revision. To the caller, the revisions before its right are
+// compacted: etcd's clients know that error, and read the current state instead.
+func (c Caller) CheckRead(r *pb.RangeRequest) error {
+	if err := c.CheckRange(r.GetKey(), r.GetRangeEnd()); err != nil {
+		return err
+	}
+	if r.GetRevision() > 0 && r.Revision < c.ReadableSince(r.Key, r.RangeEnd) {
+		return mvcc.ErrCompacted
+	}
+	return nil
+}
+
+// ReadableSince returns the oldest revision at which the caller may read [key, end), or 0 if there is no limit.
+func (c Caller) ReadableSince(key, end []byte) int64 {
+	if c.User() == "" {
+		return 0
+	}
+	return c.State.ReadableSince(c.User(), key, end)
+}
 
 // MayRead reports whether CheckRange returns nil.
 func (c Caller) MayRead(key, end []byte) bool { return c.CheckRange(key, end) == nil }
@@ -120,7 +141,7 @@ func (c *requestCheck) txn(r *pb.TxnRequest) error {
 func (c *requestCheck) op(op *pb.RequestOp) error {
 	switch u := op.GetRequest().(type) {
 	case *pb.RequestOp_RequestRange:
-		return c.caller.CheckRange(u.RequestRange.GetKey(), u.RequestRange.GetRangeEnd())
+		return c.caller.CheckRead(u.RequestRange)
 	case *pb.RequestOp_RequestPut:
 		return c.put(u.RequestPut)
 	case *pb.RequestOp_RequestDeleteRange:
@@ -209,18 +230,18 @@ func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller
 		by, err = a.IdentifyLatest(ctx)
 	}
 	if err == nil {
-		err = by.CheckRange(r.Key, r.RangeEnd)
+		err = by.CheckRead(r)
 	}
 	return by, err
 }
 
-// RecheckStream must be called before each message of a streamed range. A lagging member may have allowed the stream
-// because it did not know yet that auth had been set up. Once the member knows, RecheckStream checks the permission
-// again.
-func (a *Authority) RecheckStream(ctx context.Context, by Caller, r *pb.RangeRequest) error {
-	if !a.PredatesUsers(by) {
-		return nil
-	}
-	_, err := a.Check(ctx, func(by Caller) error { return by.CheckRange(r.Key, r.RangeEnd) })
-	return err
+// RecheckStream must be called before each message of a streamed range. It fails if the caller has lost its right, or if
+// the right begins later than it seemed to. A lagging member may not have known of any users at first.
+func (c Caller) RecheckStream(r *pb.RangeRequest) error {
+	return c.Recheck(func(now Caller) error {
+		if now.ReadableSince(r.Key, r.RangeEnd) > c.ReadableSince(r.Key, r.RangeEnd) {
+			return auth.ErrAuthOldRevision
+		}
+		return now.CheckRange(r.Key, r.RangeEnd)
+	})
 }

@@ -120,7 +120,7 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	if !errors.Is(err, errStopScan) {
 		return err
 	}
-	req.From = member.Moment{Revision: p.Head.From}
+	req.From = member.Moment{Revision: max(p.Head.From, by.ReadableSince(req.Key, req.End))}
 	req.To = member.Moment{Revision: p.Head.To}
 	req.ChangedOnly = true
 	// There are two ways to find the changes. readByKey visits every selected key, so it suits a single namespace or
@@ -213,13 +213,13 @@ func (c *console) isWanted(p *changesPage, key []byte) bool {
 // readByRevision reads the page's changes in batches of revisions, newest batch first. It returns mvcc.ErrCompacted if
 // the page's period begins before the last compaction.
 func (c *console) readByRevision(ctx context.Context, req *member.VersionsRequest, p *changesPage) (all pairs, err error) {
-	if p.Head.From < c.Source.Compacted() {
+	if req.From.Revision < c.Source.Compacted() {
 		return all, mvcc.ErrCompacted
 	}
 	read := 0
 	to := p.Head.To
-	for revisions := int64(firstBatchRevisions); to > p.Head.From && read < maxChangesRead && len(all.all) < maxPairs && all.newestDroppedRev == 0; revisions *= 2 {
-		from := max(p.Head.From+1, to-revisions+1)
+	for revisions := int64(firstBatchRevisions); to > req.From.Revision && read < maxChangesRead && len(all.all) < maxPairs && all.newestDroppedRev == 0; revisions *= 2 {
+		from := max(req.From.Revision+1, to-revisions+1)
 		err := c.eachChange(ctx, req.Key, req.End, from, to, func(e *mvccpb.Event) error {
 			read++
 			if c.isWanted(p, e.Kv.Key) {
@@ -234,7 +234,7 @@ func (c *console) readByRevision(ctx context.Context, req *member.VersionsReques
 		}
 		to = from - 1
 	}
-	if to > p.Head.From {
+	if to > req.From.Revision {
 		p.NextPageRevision = to
 	}
 	return all, nil
@@ -276,7 +276,7 @@ func (c *console) readByKey(ctx context.Context, by gateway.Caller, req *member.
 			change.before = before
 		}
 		before = v
-		if v.Revision > p.Head.From && c.isWanted(p, v.Key) {
+		if v.Revision > req.From.Revision && c.isWanted(p, v.Key) {
 			all.add(change)
 		}
 		return nil
@@ -327,7 +327,7 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 				return err
 			}
 		}
-		describer.Authors = c.Authors
+		describer.Authors = c.authors(ctx)
 		record := describer.Describe(change.after)
 		if !p.ShowStatusChanges && record.OnlyStatus() {
 			p.HiddenStatusChanges++

@@ -6,10 +6,12 @@ import (
 	"net/http"
 	"strings"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/historysvc"
 )
 
 // errForbidden means that the caller has no permission to read the keys.
@@ -41,6 +43,9 @@ func notFoundAt(h *historypb.Head, key string) error {
 func checkHistoryStart(h *historypb.Head) error {
 	if h.From >= h.Since {
 		return nil
+	}
+	if h.Restricted {
+		return historysvc.TooEarlyError{Since: h.Since}
 	}
 	return status.Errorf(codes.NotFound, "nothing is known about that time: this member's history begins at revision %d", h.Since)
 }
@@ -86,7 +91,7 @@ func failureOf(err error) failure {
 	}
 	if s, ok := status.FromError(err); ok {
 		f.Text = strings.TrimPrefix(strings.TrimPrefix(s.Message(), "etcdserver: "), "pebbledash: ")
-		if s.Code() == codes.PermissionDenied {
+		if s.Message() == rpctypes.ErrorDesc(rpctypes.ErrGRPCPermissionDenied) {
 			f.Text = errForbidden.Error()
 		}
 	}

@@ -103,6 +103,7 @@ func (c *console) changesSince(r *http.Request, selection scope, from int64) (an
 	// Hide Kubernetes Leases and Events by default. In a large cluster they would bury all other changes.
 	s.hidesHeartbeats = r.URL.Query().Get("all") != "yes" && !historyclient.IsHeartbeat(c.prefix.Root(), selection.Prefix)
 	closed := c.Source.Closed()
+	since := readableSince(r.Context(), s.start, s.end)
 	s.from = from
 	s.to = closed
 	answer = changes{Changes: []change{}, Next: closed + 1}
@@ -113,11 +114,11 @@ func (c *console) changesSince(r *http.Request, selection scope, from int64) (an
 		err = c.changesIn(r.Context(), &s, &answer)
 		if errors.Is(err, mvcc.ErrCompacted) {
 			answer.Changes = answer.Changes[:0]
-			answer.Next = c.Source.Compacted() + 1
+			answer.Next = max(c.Source.Compacted(), since) + 1
 		}
 	default:
 		// The page has just been opened. Read backwards to fill it with recent changes.
-		first := max(1, closed-maxLookbackRevisions, c.Source.Compacted()+1)
+		first := max(1, closed-maxLookbackRevisions, c.Source.Compacted()+1, since+1)
 		for revisions := int64(firstLiveBatch); s.to >= first && len(answer.Changes) < minInitialChanges && err == nil; revisions *= 2 {
 			older := changes{Next: closed + 1}
 			s.from = max(first, s.to-revisions+1)

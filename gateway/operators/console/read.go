@@ -8,7 +8,9 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/pebbledash/pebbledash/gateway"
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/historysvc"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -23,6 +25,18 @@ func checkRange(ctx context.Context, key, end []byte) error {
 		return errForbidden
 	}
 	return nil
+}
+
+// readableSince returns the revision after which the user may see the changes of a key range.
+func readableSince(ctx context.Context, key, end []byte) int64 {
+	by, _ := ctx.Value(callerKey{}).(gateway.Caller)
+	return by.ReadableSince(key, end)
+}
+
+// authors returns Config.Authors, for the changes that were made while the user had its right.
+func (c *console) authors(ctx context.Context) historyclient.AuthorsFunc {
+	by, _ := ctx.Value(callerKey{}).(gateway.Caller)
+	return historysvc.AuthorsFor(by, c.Authors)
 }
 
 // get reads a key from this member's local state. It returns nil if the key does not exist.
@@ -49,10 +63,14 @@ func (c *console) scan(ctx context.Context, key, end []byte, fn func(mvcc.Cursor
 	return cmp.Or(checkRange(ctx, key, end), err) // Check again: permissions may have changed during the scan.
 }
 
-// eachChange calls fn for each change that has a key in [key, end) and a revision in [from, to].
+// eachChange calls fn for each change that has a key in [key, end) and a revision in [from, to]. It returns
+// mvcc.ErrCompacted if the period begins before the user's right.
 func (c *console) eachChange(ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error) error {
 	if err := checkRange(ctx, key, end); err != nil {
 		return err
+	}
+	if from <= readableSince(ctx, key, end) {
+		return mvcc.ErrCompacted
 	}
 	return c.Source.Changes(ctx, key, end, from, to, fn)
 }

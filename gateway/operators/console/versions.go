@@ -91,7 +91,7 @@ func (c *console) versions(r *http.Request) (string, any, error) {
 	if err != nil {
 		return "", nil, err
 	}
-	describer := historyclient.Describer{Prefix: c.prefix, Excerpt: shorten, Authors: c.Authors}
+	describer := historyclient.Describer{Prefix: c.prefix, Excerpt: shorten, Authors: c.authors(r.Context())}
 	for i, v := range last {
 		if t := c.rowOf(p.Head, describer.Describe(v)); i > 0 || !truncated {
 			p.Versions = append(p.Versions, t)

@@ -153,6 +153,9 @@ type HistoryRange struct {
 	// StartTime is the time of the revision Start.
 	// +optional
 	StartTime *metav1.MicroTime `json:"startTime,omitempty"`
+	// Restricted means that Since is where the user's right begins. The member has older versions, but withholds them.
+	// +optional
+	Restricted bool `json:"restricted,omitempty"`
 }
 
 // HistoryGap is a period that a mirror or a migration has missed. Its changes are missing, or have a wrong revision or

@@ -659,6 +659,13 @@ func schema_pebbledash_gateway_operators_v1alpha1_HistoryRange(ref common.Refere
 							Ref:         ref(v1.MicroTime{}.OpenAPIModelName()),
 						},
 					},
+					"restricted": {
+						SchemaProps: spec.SchemaProps{
+							Description: "Restricted means that Since is where the user's right begins. The member has older versions, but withholds them.",
+							Type:        []string{"boolean"},
+							Format:      "",
+						},
+					},
 				},
 				Required: []string{"from", "to", "since"},
 			},

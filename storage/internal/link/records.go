@@ -8,7 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 )
 
-// LatestRecords is like [records.Cache.Get], but includes every change acknowledged before the call.
+// LatestRecords is like [records.Cache.Get], but includes every change acknowledged before the call. If this
+// member fails to catch up, the error comes with the version that it lacks.
 func (sl *Sequencer) LatestRecords(ctx context.Context, table string) (version int64, rows map[string][]byte, err error) {
 	reply, err := sl.CallIdempotent(ctx, peerapi.MethodRecords, []byte(table))
 	if err != nil {
@@ -19,7 +20,7 @@ func (sl *Sequencer) LatestRecords(ctx context.Context, table string) (version i
 		return 0, nil, errors.New("member: malformed reply from the leader: cannot decode a table version")
 	}
 	if err := sl.records.Wait(ctx, table, int64(minVersion)); err != nil {
-		return 0, nil, err
+		return int64(minVersion), nil, err
 	}
 	return sl.records.Get(table)
 }

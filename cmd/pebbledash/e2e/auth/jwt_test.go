@@ -54,8 +54,6 @@ func TestJWT(t *testing.T) {
 	callers := []caller{
 		good("alice", claims("alice", now)),
 		{"alice, who has logged in", conn, []string{"authorization", "Bearer " + token(t, conn, "alice")}},
-		good("alice as she was", claims("alice", 1)),
-		good("alice as she will be", claims("alice", now+100)),
 		good("alice for ever", jwt.MapClaims{"username": "alice", "revision": now}),
 		good("alice too late", jwt.MapClaims{"username": "alice", "revision": now, "exp": earlier}),
 		good("alice too early", jwt.MapClaims{"username": "alice", "revision": now, "exp": later, "nbf": later}),
@@ -66,8 +64,6 @@ func TestJWT(t *testing.T) {
 		signed("another method", claims("root", now), jwt.SigningMethodHS384, secret),
 		signed("no signature", claims("root", now), jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType),
 		good("root", claims("root", now)),
-		good("root as he was", claims("root", 1)),
-		good("root as he will be", claims("root", now+100)),
 	}
 
 	// A server that has only the public key cannot log anybody in.

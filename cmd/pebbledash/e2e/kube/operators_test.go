@@ -123,6 +123,10 @@ func (c *cluster) testOperatorsDirectly(t *testing.T) {
 // cmd/pebbledash/e2e/rights covers other callers.
 func (c *cluster) testOperatorsRights(t *testing.T) {
 	const ns = "tenant"
+	// An earlier namespace of this name had a Secret that only the cluster's administrator may see.
+	c.kubectl(t, "create", "namespace", ns)
+	c.kubectl(t, "create", "secret", "generic", "planted-earlier", "-n", ns)
+	c.kubectl(t, "delete", "namespace", ns)
 	c.kubectl(t, "create", "namespace", ns)
 	c.kubectl(t, "create", "configmap", "planted-config", "-n", ns)
 	c.kubectl(t, "create", "secret", "generic", "planted-secret", "-n", ns)
@@ -145,8 +149,8 @@ func (c *cluster) testOperatorsRights(t *testing.T) {
 		{"controlplanes", "", "403 200 403 403 200"},
 		{"raftgroups", "", "403 200 403 403 200"},
 		{"storedresources", "", "403 200 403 403 200"},
-		{own, "", "403 403 200+config 200+config+secret 200+config+secret"},
-		{own, secrets, "403 403 403 200+secret 200+secret"},
+		{own, "", "403 403 200+config 200+config+secret 200+config+earlier+earlier+secret"},
+		{own, secrets, "403 403 403 200+secret 200+earlier+earlier+secret"},
 		{own, secrets + ",objectName=planted-secret", "403 403 403 200+secret 200+secret"},
 		{own + "/secrets:planted-secret:2", "", "403 403 403 404 404"},
 		{"namespaces/kube-system/objectversions", secrets, "403 403 403 403 200+foreign"},

@@ -38,10 +38,10 @@ type caller struct {
 func TestAccessMatrix(t *testing.T) {
 	t.Parallel()
 	m := start(t, newAuthority(t), server.Config{Args: []string{auditFlag}})
+	m.addUser(t, "shop", "/registry/secrets/shop", "/registry/secrets/shoq")
 	for _, o := range objects {
 		m.put(t, o.key, `{"apiVersion":"v1","kind":"Thing","metadata":{"name":"x"},"spec":"value-of-`+o.name+`"}`)
 	}
-	m.addUser(t, "shop", "/registry/secrets/shop", "/registry/secrets/shoq")
 	m.enableAuth(t)
 	wrong, err := newAuthority(t).Client("root")
 	require.NoError(t, err)

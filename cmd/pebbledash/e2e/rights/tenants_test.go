@@ -21,12 +21,12 @@ func TestTenantsSeeOnlyTheirOwn(t *testing.T) {
 	}})
 	tenants := []string{"acorn", "birch"}
 	for _, name := range tenants {
-		// The value nearly fills the quota, so that the overview has a finding.
-		m.put(t, "/"+name+"/configmaps/"+name+"-shop/settings",
-			`{"apiVersion":"v1","kind":"Thing","metadata":{"name":"x"},"spec":"value-of-`+name+`"}`+strings.Repeat(" ", 9000))
 		m.addUser(t, name, "/"+name+"/", "/"+name+"0")
 		_, err := m.root.RoleGrantPermission(t.Context(), name, "/"+name+"/", "/"+name+"0", clientv3.PermissionType(clientv3.PermReadWrite))
 		require.NoError(t, err)
+		// The value nearly fills the quota, so that the overview has a finding.
+		m.put(t, "/"+name+"/configmaps/"+name+"-shop/settings",
+			`{"apiVersion":"v1","kind":"Thing","metadata":{"name":"x"},"spec":"value-of-`+name+`"}`+strings.Repeat(" ", 9000))
 	}
 	m.enableAuth(t)
 	datadriven.RunTest(t, "testdata/tenants.txt", func(t *testing.T, d *datadriven.TestData) string {

@@ -9,7 +9,6 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/service"
-	"github.com/pebbledash/pebbledash/gateway/internal/users"
 	"github.com/pebbledash/pebbledash/gateway/memberpb"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
@@ -24,7 +23,7 @@ type RepairsServer struct {
 
 // Permit allows one repair of a member at a new place.
 func (s *RepairsServer) Permit(ctx context.Context, r *memberpb.PermitRequest) (*memberpb.PermitResponse, error) {
-	if err := s.CheckPermission(ctx, users.Admin); err != nil {
+	if err := s.CheckAdmin(ctx); err != nil {
 		return nil, err
 	}
 	if s.PermitRepair == nil {

@@ -52,7 +52,7 @@ func (s *Server) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (*pb.Mem
 	if err != nil {
 		return nil, rpctypes.ErrGRPCMemberBadURLs
 	}
-	if err := s.CheckPermission(ctx, users.Admin); err != nil {
+	if err := s.CheckAdmin(ctx); err != nil {
 		return nil, err
 	}
 	added, members, err := s.Store.MemberAdd(ctx, urls, r.IsLearner)
@@ -64,7 +64,7 @@ func (s *Server) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (*pb.Mem
 
 // MemberRemove removes a member from the cluster. The removed member shuts itself down.
 func (s *Server) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequest) (*pb.MemberRemoveResponse, error) {
-	if err := s.CheckPermission(ctx, users.Admin); err != nil {
+	if err := s.CheckAdmin(ctx); err != nil {
 		return nil, err
 	}
 	members, err := s.Store.MemberRemove(ctx, r.ID)
@@ -76,7 +76,7 @@ func (s *Server) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequest) (*
 
 // MemberUpdate changes a member's peer URLs.
 func (s *Server) MemberUpdate(ctx context.Context, r *pb.MemberUpdateRequest) (*pb.MemberUpdateResponse, error) {
-	if err := s.CheckPermission(ctx, users.Admin); err != nil {
+	if err := s.CheckAdmin(ctx); err != nil {
 		return nil, err
 	}
 	urls, err := member.ParseURLs(r.PeerURLs)
@@ -92,7 +92,7 @@ func (s *Server) MemberUpdate(ctx context.Context, r *pb.MemberUpdateRequest) (*
 
 // MemberPromote makes a learner a voter. The learner must have caught up.
 func (s *Server) MemberPromote(ctx context.Context, r *pb.MemberPromoteRequest) (*pb.MemberPromoteResponse, error) {
-	if err := s.CheckPermission(ctx, users.Admin); err != nil {
+	if err := s.CheckAdmin(ctx); err != nil {
 		return nil, err
 	}
 	members, err := s.Store.MemberPromote(ctx, r.ID)

@@ -16,6 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/service"
+	"github.com/pebbledash/pebbledash/gateway/internal/users"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -35,7 +36,7 @@ type Store interface {
 	Versions(ctx context.Context, r *member.VersionsRequest, begin func(*member.VersionsHead) error, emit func(*member.PastVersion) error) error
 }
 
-// Server serves the History service. Permission to read a key includes permission to read its past versions.
+// Server serves the History service. Permission to read a key includes its versions since that permission was granted.
 type Server struct {
 	*service.Base
 	historypb.UnsafeHistoryServer
@@ -67,7 +68,7 @@ func (s *Server) Versions(r *historypb.VersionsRequest, stream versionsStream) e
 	}
 	req.Visible = by.Visible
 	send := func(msg *historypb.VersionsResponse) error {
-		if err := s.Users.RecheckStream(ctx, by, read); err != nil {
+		if err := by.RecheckStream(read); err != nil {
 			return rpcerr.ToGRPC(err)
 		}
 		return stream.Send(msg)
@@ -80,14 +81,15 @@ func (s *Server) Versions(r *historypb.VersionsRequest, stream versionsStream) e
 	chunk := new(historypb.VersionsResponse)
 	bytes := 0
 	var last *historypb.Version
-	err = s.ReadVersions(ctx, req,
+	authors := AuthorsFor(by, s.Authors)
+	err = s.ReadVersions(ctx, by, req,
 		func(h *historypb.Head) error {
 			h.MirrorLag = lag.Milliseconds()
 			return send(&historypb.VersionsResponse{Head: h})
 		},
 		func(v *historypb.Version) error {
-			if r.Authors && s.Authors != nil {
-				v.Authors, last = s.Authors(last, v), v
+			if r.Authors && authors != nil {
+				v.Authors, last = authors(last, v), v
 			}
 			chunk.Versions = append(chunk.Versions, v)
 			if bytes += proto.Size(v); bytes < s.StreamChunkBytes {
@@ -104,9 +106,11 @@ func (s *Server) Versions(r *historypb.VersionsRequest, stream versionsStream) e
 	return err
 }
 
-// ReadVersions reads the versions of keys. It translates errors to gRPC errors, but returns the callbacks' errors
-// unchanged.
-func (s *Server) ReadVersions(ctx context.Context, req *member.VersionsRequest, begin func(*historypb.Head) error, emit func(*historypb.Version) error) error {
+// ReadVersions reads the versions of keys, as far back as the caller's right reaches. It translates errors to gRPC errors,
+// but returns the callbacks' errors unchanged.
+func (s *Server) ReadVersions(
+	ctx context.Context, by users.Caller, req *member.VersionsRequest, begin func(*historypb.Head) error, emit func(*historypb.Version) error,
+) error {
 	done, err := s.AcquireSlot(ctx)
 	if err != nil {
 		return err
@@ -118,9 +122,13 @@ func (s *Server) ReadVersions(ctx context.Context, req *member.VersionsRequest, 
 		}
 		return nil
 	}
-	err = s.Store.Versions(ctx, req,
+	since := by.ReadableSince(req.Key, req.End)
+	err = VersionsSince(ctx, s.Store, since, req,
 		func(h *member.VersionsHead) error {
-			head := HeadOf(h)
+			shown := *h
+			isRestricted := Restrict(&shown, since)
+			head := HeadOf(&shown)
+			head.Restricted = isRestricted
 			head.ClusterId = s.ClusterID
 			head.MemberId = s.MemberID
 			return wrapSendError(begin(head))

@@ -83,7 +83,7 @@ func (s *Server) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusRes
 
 // Defragment only waits until the last compaction has freed its space. The store needs no defragmentation.
 func (s *Server) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
-	if err := s.CheckPermission(ctx, users.Admin); err != nil {
+	if err := s.CheckAdmin(ctx); err != nil {
 		return nil, err
 	}
 	s.defragLogOnce.Do(func() {
@@ -99,7 +99,7 @@ func (s *Server) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.D
 
 // Hash hashes the whole store.
 func (s *Server) Hash(ctx context.Context, _ *pb.HashRequest) (*pb.HashResponse, error) {
-	if err := s.CheckPermission(ctx, users.Admin); err != nil {
+	if err := s.CheckAdmin(ctx); err != nil {
 		return nil, err
 	}
 	if err := s.claimHash(ctx); err != nil {
@@ -114,7 +114,7 @@ func (s *Server) Hash(ctx context.Context, _ *pb.HashRequest) (*pb.HashResponse,
 
 // HashKV hashes the keys as they were at a revision.
 func (s *Server) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVResponse, error) {
-	if err := s.CheckPermission(ctx, users.Admin); err != nil {
+	if err := s.CheckAdmin(ctx); err != nil {
 		return nil, err
 	}
 	if err := s.claimHash(ctx); err != nil {
@@ -139,7 +139,7 @@ func (s *Server) claimHash(ctx context.Context) error {
 
 // MoveLeader transfers the leadership to another member. A transfer to the current leader does nothing.
 func (s *Server) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequest) (*pb.MoveLeaderResponse, error) {
-	if err := s.CheckPermission(ctx, users.Admin); err != nil {
+	if err := s.CheckAdmin(ctx); err != nil {
 		return nil, err
 	}
 	leader := s.Store.Leader()
@@ -161,7 +161,7 @@ func (s *Server) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequest) (*pb.M
 
 // Downgrade refuses to start a downgrade, because no etcd release can read Pebbledash's data directory.
 func (s *Server) Downgrade(ctx context.Context, r *pb.DowngradeRequest) (*pb.DowngradeResponse, error) {
-	if err := s.CheckPermission(ctx, users.Admin); err != nil {
+	if err := s.CheckAdmin(ctx); err != nil {
 		return nil, err
 	}
 	switch r.Action {
@@ -200,8 +200,8 @@ func (s *Server) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmRespon
 	if r.Action == pb.AlarmRequest_GET {
 		may = users.Authenticated
 	}
-	if err := s.CheckPermission(ctx, may); err != nil {
-		return nil, err
+	if _, err := s.Users.CheckRecent(ctx, may); err != nil {
+		return nil, rpcerr.ToGRPC(err)
 	}
 	resp := &pb.AlarmResponse{}
 	al := alarm.Alarm{Kind: alarm.Kind(r.Alarm), Member: r.MemberID}

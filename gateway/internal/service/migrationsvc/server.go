@@ -388,6 +388,11 @@ func (s *Server) ImportUsers(ctx context.Context, rows []*migrationpb.Row) error
 	if err != nil {
 		return err
 	}
+	if len(existing) > 0 {
+		if rows, err = s.withGrantDates(existing, rows); err != nil {
+			return err
+		}
+	}
 	writes, err := userWrites(existing, rows)
 	if err != nil || len(writes) == 0 {
 		return err

@@ -113,6 +113,27 @@ func (s *Server) ReplaceUsers(ctx context.Context, rows []*migrationpb.Row) erro
 	return s.ImportUsers(ctx, rows)
 }
 
+// withGrantDates dates the grants that the source has made since its users were last copied. etcd has no dates, but a
+// mirror has a history that they must protect.
+func (s *Server) withGrantDates(existing map[string][]byte, rows []*migrationpb.Row) ([]*migrationpb.Row, error) {
+	state, err := auth.Load(0, existing)
+	if err != nil {
+		return nil, err
+	}
+	writes := make([]auth.Write, len(rows))
+	for i, row := range rows {
+		writes[i] = auth.Write{Key: row.Key, Value: row.Value}
+	}
+	if writes, err = state.DateGrants(writes, func() (int64, error) { return s.Store.Revision(), nil }); err != nil {
+		return nil, status.Errorf(codes.InvalidArgument, "pebbledash: the source's users or roles are invalid: %v", err)
+	}
+	dated := make([]*migrationpb.Row, len(writes))
+	for i, w := range writes {
+		dated[i] = &migrationpb.Row{Key: w.Key, Value: w.Value}
+	}
+	return dated, nil
+}
+
 // userWrites returns the writes that turn the existing rows of auth.Table into the source's.
 func userWrites(existing map[string][]byte, rows []*migrationpb.Row) ([]mvcc.RecordWrite, error) {
 	next := map[string][]byte{}

@@ -64,5 +64,8 @@ func (*Store) Term() uint64 { return Term }
 // ReadIndex implements users.Store.
 func (*Store) ReadIndex(context.Context) (int64, error) { return Revision, nil }
 
+// Leader implements users.Store.
+func (*Store) Leader() uint64 { return MemberID }
+
 // LeaseKeys implements users.Store.
 func (*Store) LeaseKeys(int64) ([][]byte, error) { return nil, nil }

@@ -5,6 +5,7 @@
 //
 //	server.go            the Server: construction, shutdown, and the handler of a stream
 //	stream.go            the loop of one stream: it receives requests, and creates and ends watches
+//	permission.go        the end of a stream whose user has lost a right
 //	watch.go             the state of one watch
 //	send.go              grouping of events into responses; sending of these responses
 //	large.go             sending of very large revisions with bounded memory
@@ -24,6 +25,7 @@
 //  3. A client that does not read delays neither the store nor the hub. Its stream holds a claim on the memory for
 //     requests, or else only a few KiB. A stream that waits for memory holds no events.
 //  4. While half of the memory is free, no stream or watch is refused. A client with few streams is never refused.
+//  5. Once the member has applied the end of a right, its watches get no more events.
 //
 // # Concurrency
 //

@@ -124,7 +124,7 @@ func (m *eventsMessage) sendFragments(limit int, send func(any) error) error {
 
 // prepareEvent returns an event for a message, with the previous value if w asks for it.
 func (ws *watchStream) prepareEvent(w *watch, e *watchcache.Event) (pbencode.Event, error) {
-	if !w.prevKV {
+	if !w.prevKV || e.Revision() <= w.since {
 		return pbencode.NewEvent(e.Type(), e.KV(), nil), nil
 	}
 	prev, err := ws.server.cfg.Hub.Previous(e)

@@ -153,6 +153,7 @@ func (s *Server) Watch(rpc watchRPC) error {
 	defer ws.closeClaim()
 	ws.events.GateStoreReads(ws.mayReadStore)
 	defer s.paused.remove(ws)
+	defer ws.stopAwaitingUsers()
 	// Make ws.serve check right away whether the server has already stopped.
 	ws.woken.Store(true)
 	defer func() {

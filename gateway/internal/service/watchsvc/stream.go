@@ -1,6 +1,7 @@
 package watchsvc
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -40,6 +41,10 @@ type watchStream struct {
 	// ctx is the context of rpc. It also ends if the stream loses its share.
 	ctx   context.Context //nolint:containedctx // It is the call's.
 	share *share
+	// caller has the users and roles with which the watches were last checked. It is zero before the first watch.
+	caller users.Caller
+	// stopAwait, if not nil, keeps the next change of users or roles from waking the stream.
+	stopAwait func() bool
 	// intercepted is the stream below rpc. It counts the messages that bypass rpc.
 	intercepted InterceptedStream
 	// asyncReceiver is used to receive requests without blocking. It is nil if the transport does not support this, or if
@@ -188,6 +193,10 @@ func (ws *watchStream) serve(ctx context.Context) error {
 			return err
 		}
 		status, err := ws.events.Next(ctx, d)
+		// Check after the events were taken, so that none is newer than the check.
+		if err := ws.recheck(); err != nil {
+			return err
+		}
 		switch {
 		case errors.Is(err, watchcache.ErrClosed), err != nil && ws.server.IsStopping():
 			ws.notifyBeforeStop()
@@ -334,9 +343,16 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 	if r.StartRevision < 0 {
 		return ws.refuse(rpctypes.ErrorDesc(rpctypes.ErrGRPCCompacted))
 	}
-	// The stream's credentials are checked for each new watch. As in etcd, a running watch is not checked again.
-	if err := ws.server.CheckPermission(ws.rpc.Context(), func(by users.Caller) error { return by.CheckRange(key, end) }); err != nil {
-		return ws.refuse(err.Error())
+	by, refusal := ws.server.Users.CheckLocal(ws.rpc.Context(), func(by users.Caller) error { return by.CheckRange(key, end) })
+	// If a change has ended the stream's token, end the stream instead of refusing the watch. The client then logs in again.
+	if err := ws.recheck(); err != nil {
+		return err
+	}
+	if refusal != nil {
+		return ws.refuse(rpcerr.ToGRPC(refusal).Error())
+	}
+	if len(ws.watches) == 0 {
+		ws.setCaller(by)
 	}
 	switch {
 	case len(end) > 0 && !fromKey && string(key) >= string(end):
@@ -344,8 +360,8 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 	case r.WatchId != autoWatchID && ws.inUse(r.WatchId):
 		return ws.refuse(reasonDuplicateID)
 	}
-	w := &watch{id: r.WatchId, prevKV: r.PrevKv, fragment: r.Fragment, quiet: true}
-	options := watchcache.Watch{Key: key, End: end, Start: r.StartRevision, Previous: r.PrevKv, Owner: w}
+	w := &watch{id: r.WatchId, prevKV: r.PrevKv, fragment: r.Fragment, quiet: true, key: key, end: end, since: by.ReadableSince(key, end)}
+	options := watchcache.Watch{Key: key, End: end, Start: r.StartRevision, Previous: r.PrevKv, NoDeleteUpTo: w.since, Owner: w}
 	for _, f := range r.Filters {
 		switch f {
 		case pb.WatchCreateRequest_NOPUT:
@@ -378,7 +394,13 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 		ws.startTicker()
 		ws.server.cfg.Resources.maybeAdd(ws, w, r)
 	}
-	return ws.send(&pb.WatchResponse{Header: ws.server.Header(revision), WatchId: w.id, Created: true})
+	err := ws.send(&pb.WatchResponse{Header: ws.server.Header(revision), WatchId: w.id, Created: true})
+	if err == nil && cmp.Or(r.StartRevision, revision+1) < w.since {
+		// To the caller, the revisions before its right are compacted.
+		ws.events.Remove(w.watcher)
+		return ws.cancelCompacted(w, w.since)
+	}
+	return err
 }
 
 // add gives w a watcher, and returns the current revision. It returns false if there is no room for the watch.

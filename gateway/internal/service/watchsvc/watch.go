@@ -23,6 +23,10 @@ type watch struct {
 	watcher  *watchcache.Watcher
 	prevKV   bool
 	fragment bool
+	// key and end are the watched range.
+	key, end []byte
+	// since is the revision at which the caller's right to the range began, or 0.
+	since int64
 	// bytes is the watch's part of its stream's share.
 	bytes int
 	// quiet is set if no events were sent since the last tick of the progress ticker.

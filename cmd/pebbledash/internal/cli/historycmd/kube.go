@@ -156,7 +156,7 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 func headOf(h *v1alpha1.HistoryRange) *historypb.Head {
 	head := &historypb.Head{
 		From: h.From, To: h.To, Since: h.Since, SinceTime: millisOf(h.SinceTime), NotKept: h.NotKept,
-		Start: h.Start, StartTime: millisOf(h.StartTime),
+		Start: h.Start, StartTime: millisOf(h.StartTime), Restricted: h.Restricted,
 	}
 	for _, g := range h.Gaps {
 		head.Gaps = append(head.Gaps, &historypb.Gap{From: g.From, To: g.To, FromTime: millisOf(g.FromTime), ToTime: millisOf(g.ToTime)})

@@ -216,7 +216,10 @@ func (hr *historyReader) pinRevisions(h *historypb.Head) {
 		// A resource with a shorter history reports only the newest gaps.
 		older := slices.DeleteFunc(slices.Clone(hr.head.Gaps), func(g *historypb.Gap) bool { return len(h.Gaps) > 0 && g.From >= h.Gaps[0].From })
 		h.Gaps = append(older, h.Gaps...)
-		h.Since = max(h.Since, hr.head.Since)
+		if hr.head.Since > h.Since {
+			h.Since = hr.head.Since
+			h.Restricted = hr.head.Restricted
+		}
 		h.SinceTime = max(h.SinceTime, hr.head.SinceTime)
 		h.NotKept = slices.Compact(slices.Sorted(slices.Values(append(h.NotKept, hr.head.NotKept...))))
 	}
@@ -232,6 +235,10 @@ func (hr *historyReader) coverageNote() string {
 	h := hr.head
 	if h == nil || h.From >= h.Since {
 		return ""
+	}
+	if h.Restricted {
+		return fmt.Sprintf("your right to read this history begins at revision %d; older versions may be an earlier owner's, "+
+			"so ask a user who may read everything", h.Since)
 	}
 	text := fmt.Sprintf("this member's history begins at revision %d", h.Since)
 	if h.SinceTime > 0 {
