@@ -52,7 +52,8 @@ func (s seenTime) advance(now time.Time, elapsed time.Duration) seenTime {
 	// A clock that is set back takes its jump back.
 	for n := len(skips); n > 0 && skips[n-1].End.After(wall); n = len(skips) {
 		rest := skip{End: wall, Length: skips[n-1].Length - skips[n-1].End.Sub(wall)}
-		if skips = slices.Clip(skips[:n-1]); rest.Length > 0 {
+		skips = slices.Clip(skips[:n-1])
+		if rest.Length > 0 {
 			skips = append(skips, rest)
 		}
 	}
