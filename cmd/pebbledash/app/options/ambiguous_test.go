@@ -63,6 +63,8 @@ func TestAmbiguousFlags(t *testing.T) {
 		{args: []string{"--peer-cert-allowed-cn="}}, // It has no effect without an authority.
 		{args: []string{"--client-cert-allowed-hostname=a, b"}, want: "has a blank"},
 		{args: []string{"--peer-trusted-ca-file=ca", `--peer-cert-allowed-cn="Doe, John",Jane Doe`}},
+		{args: []string{"--listen-client-urls=http://0.0.0.0:1"}, want: "anybody could connect to http://0.0.0.0:1"},
+		{args: []string{"--listen-client-urls=" + secure + ",http://0.0.0.0:2"}},
 		{args: []string{"--host-whitelist="}, want: "is empty"},
 		{args: []string{"--host-whitelist=", "--listen-client-urls=" + secure}},
 		{args: []string{"--listen-client-urls=" + a + "," + b, "--listen-client-urls=" + a}, want: "keep " + b},

@@ -176,6 +176,7 @@ func (c CompletedOptions) validateListeners() []error {
 			errs = append(errs, errors.New("--cert-file and --key-file are required to listen on "+u.String()))
 		}
 	}
+	errs = append(errs, c.o.Security.checkEnforced(clients)...)
 	for _, u := range c.o.Member.ListenPeerURLs {
 		if Secure(u) && !c.o.Security.Peer.hasCert() {
 			errs = append(errs, errors.New("--peer-cert-file and --peer-key-file are required to listen on "+u.String()))

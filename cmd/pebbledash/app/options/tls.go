@@ -132,6 +132,18 @@ func (o *SecurityOptions) Validate() []error {
 	return errs
 }
 
+// checkEnforced refuses flags that ask clients for a certificate, if none of the URLs can, and other machines reach one.
+// Peers are exempt: to move a cluster to TLS, all members get these flags before any has an https URL.
+func (o *SecurityOptions) checkEnforced(urls []url.URL) []error {
+	asksForCert := o.Client.TrustedCAFile != "" || o.Client.ClientCertAuth
+	i := slices.IndexFunc(urls, func(u url.URL) bool { return !isLocal(u) })
+	if !asksForCert || i < 0 || slices.ContainsFunc(urls, Secure) {
+		return nil
+	}
+	return []error{fmt.Errorf("--trusted-ca-file and --client-cert-auth need TLS, so anybody could connect to %s; "+
+		"use https with --cert-file and --key-file, or remove both flags", urls[i].String())}
+}
+
 func (o *sideOptions) validate() []error {
 	var errs []error
 	addError := func(format string, flags ...any) {

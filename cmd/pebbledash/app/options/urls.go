@@ -95,6 +95,11 @@ func SameAddress(u, other url.URL) bool {
 
 func isWildcard(u url.URL) bool { return net.ParseIP(u.Hostname()).IsUnspecified() }
 
+// isLocal reports whether only this machine can reach a listener.
+func isLocal(u url.URL) bool {
+	return isUnix(u) || u.Hostname() == "localhost" || net.ParseIP(u.Hostname()).IsLoopback()
+}
+
 // Secure reports whether u asks for TLS.
 func Secure(u url.URL) bool { return u.Scheme == "https" || u.Scheme == "unixs" }
 
