@@ -105,7 +105,8 @@ func (q *query) fields(all fields.Requirements, now time.Time) error {
 		case v1alpha1.FieldChanged:
 			q.changed, err = strconv.ParseBool(r.Value)
 		case v1alpha1.FieldWithheld:
-			if q.withheld = r.Value; r.Value != v1alpha1.WithheldExisting && r.Value != v1alpha1.WithheldAll {
+			q.withheld = r.Value
+			if r.Value != v1alpha1.WithheldExisting && r.Value != v1alpha1.WithheldAll {
 				err = fmt.Errorf("the value must be %q or %q", v1alpha1.WithheldExisting, v1alpha1.WithheldAll)
 			}
 		case "metadata.namespace":

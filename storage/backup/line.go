@@ -71,13 +71,18 @@ func (l *Line) wasFoundedEmpty() bool { return l.firstRevision() == mvcc.FirstRe
 // mvcc.Store.PruneTimestamps.
 const minForgetfulPause = time.Hour
 
+// maxRevisionsPerSecond is more than a cluster sustains. A restore raises the revision faster, by the clock.
+const maxRevisionsPerSecond = 50_000
+
 // resumes reports whether l seems to go on from an earlier line of the same cluster. After a long pause between backups,
 // the members cannot confirm a line, so the next backup begins a new one.
 func (l *Line) resumes(earlier *Line) bool {
 	began, _ := l.Period()
 	end := earlier.lastPoint()
-	return l.ClusterID() == earlier.ClusterID() && l.firstRevision() == earlier.firstRevision() &&
-		l.Backups[0].Revision > end.Revision && began.Sub(end.Time) >= minForgetfulPause
+	first := l.Backups[0].Point()
+	writes := first.Revision - end.Revision
+	return l.ClusterID() == earlier.ClusterID() && l.firstRevision() == earlier.firstRevision() && began.Sub(end.Time) >= minForgetfulPause &&
+		writes > 0 && writes/maxRevisionsPerSecond < int64(first.Time.Sub(end.Time).Seconds())
 }
 
 // sharesCluster reports whether two lines seem to come from the same running cluster. An equal cluster ID is not enough,

@@ -77,6 +77,7 @@ func TestLineAfterTheRealOne(t *testing.T) {
 		"an empty cluster, much later":           {"real", 1, 5, 48, false, false},
 		"an empty cluster with more writes":      {"real", 1, 500, 0.1, false, false},
 		"an empty cluster after old backups":     {"", 1, 1, 0.1, false, false},
+		"a revision that a clock has raised":     {"real", 1, 1 << 47, 48, false, false},
 		"a restored cluster, or a drill":         {"real", 5000, 5000, 48, false, true},
 		"the real cluster after a pause":         {"real", 1, 500, 48, true, true},
 		"the real cluster after its old backups": {"", 1, 500, 0.1, true, true},

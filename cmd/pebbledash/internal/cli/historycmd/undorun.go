@@ -44,7 +44,7 @@ func (u *undoRun) checkRepetition(plan *undo.Plan) error {
 		return nil
 	}
 	return fmt.Errorf("nothing was changed, because an undo has written %s since that moment, and this one might put the damage back; "+
-		"use the revision that the first undo has printed, or --at=%d if the plan is what you want", nameOf(plan.Steps[i].Ref), u.history.head.From)
+		"use the revision that the first undo has printed, or --at=%d to carry out this plan", nameOf(plan.Steps[i].Ref), u.history.head.From)
 }
 
 // noteRevision prints the revision that --at has selected, for use in a later run. A relative time such as "10 minutes
