@@ -31,7 +31,9 @@ import (
 // initHTTP builds two HTTP servers: one for the client ports, and one for the metrics listeners.
 func (s *Server) initHTTP() {
 	cfg := &s.cfg
-	s.access = httpaccess.New(httpaccess.Config{Origins: cfg.CORSOrigins, Hosts: cfg.HostWhitelist, OwnHosts: cfg.OwnHosts, Logger: s.Log, Clock: s.Clock})
+	s.access = httpaccess.New(httpaccess.Config{
+		Origins: cfg.CORSOrigins, Hosts: cfg.HostWhitelist, OwnHosts: cfg.OwnHosts, Logger: s.Log, Clock: s.Clock,
+	})
 	checker := health.New(probeTarget{s.serviceBase}, cfg.Registerer, s.Log)
 	etcd := pages.Etcd{
 		ServerVersion: service.ServerVersion, ClusterVersion: service.ClusterVersion, StorageVersion: service.StorageVersion,
