@@ -52,9 +52,9 @@ func TestConsoleCommandServesOneBrowser(t *testing.T) {
 	want(http.StatusForbidden, home, "Cookie", cookie)
 	home = strings.TrimSuffix(home, "/console/") + session.Path
 	want(http.StatusForbidden, home)
+	m.put(t, "k", "v") // The certificates of the tests are short-lived.
 	require.NotContains(t, want(http.StatusOK, home, "Cookie", cookie), `"/console/`)
 	require.NotContains(t, want(http.StatusOK, home+"console.js", "Cookie", cookie), `"/console/`)
-	m.put(t, "k", "v") // The certificates of the tests are short-lived.
 	require.Contains(t, want(http.StatusOK, home, "Cookie", cookie), "The certificate of the client &#34;root&#34; expires in")
 	want(http.StatusForbidden, link)
 	want(http.StatusForbidden, home, "Cookie", cookie+"x")
