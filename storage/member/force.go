@@ -1,6 +1,7 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -12,8 +13,8 @@ import (
 
 // forceNewCluster implements --force-new-cluster. It removes all other members by appending configuration changes to
 // every group's log. Entries past the local commit index are kept if the old cluster may have acknowledged them to a
-// client. It returns the members that it has removed.
-func (m *Member) forceNewCluster(ctx context.Context) (former []uint64, err error) {
+// client. It returns the members that it has removed. isFlag is not set for the request of "members recover".
+func (m *Member) forceNewCluster(ctx context.Context, isFlag bool) (former []uint64, err error) {
 	if !m.cfg.ForceNewCluster {
 		return nil, nil
 	}
@@ -41,6 +42,11 @@ func (m *Member) forceNewCluster(ctx context.Context) (former []uint64, err erro
 			return nil, err
 		}
 		isOnlyMember = isOnlyMember && len(others[i]) == 0
+	}
+	if isFlag && !isOnlyMember {
+		if wasForced, err := m.dir.WasForced(); err != nil || wasForced {
+			return nil, cmp.Or(err, errForgottenForce)
+		}
 	}
 	found, err := sequencer.FindAbandoned(ctx, stored)
 	if err != nil {
@@ -169,6 +175,9 @@ func (m *Member) warnIfGroupLagged() error {
 
 var errHalfRestored = errors.New("cannot use --force-new-cluster on this member: its raft groups are inconsistent " +
 	"with each other; use the flag on another member, or restore a snapshot (pebbledash snapshot restore)")
+
+var errForgottenForce = errors.New("cannot use --force-new-cluster: it is left from the last start, and would split this member " +
+	"from those that have joined since; remove the flag; if they are lost too, then use \"pebbledash members recover\"")
 
 var errNeverReplicated = errors.New("cannot use --force-new-cluster: this member has never received data, or its disk " +
 	"was wiped; use the flag on another member, or restore a snapshot (pebbledash snapshot restore)")

@@ -126,6 +126,36 @@ func TestForceNewClusterNeedsData(t *testing.T) {
 	}
 }
 
+// The flag stays in a member's settings while its cluster grows again.
+func TestForgottenForceNewCluster(t *testing.T) { simulate(t, testForgottenForceNewCluster) }
+
+func testForgottenForceNewCluster(t *testing.T) {
+	force := ""
+	c := newCluster(t, 1, func(cfg *member.Config) { cfg.ForceNewCluster = cfg.Name == force })
+	first := c.nodes[0]
+	first.close()
+	force = first.name
+	c.open(first)
+	added := c.add(true)
+	_, _, err := first.MemberAdd(t.Context(), []string{added.url}, false)
+	require.NoError(t, err)
+	c.open(added)
+	added.put("k", "of two")
+	first.close()
+	first.requireOpenFails("it is left from the last start")
+
+	force = ""
+	c.open(first)
+	require.Len(t, first.Members(), 2)
+	// After a start without it, the flag is a new wish.
+	first.close()
+	added.close()
+	force = first.name
+	c.open(first)
+	require.Len(t, first.Members(), 1)
+	require.Equal(t, "of two", first.get("k"))
+}
+
 // A member that starts with --force-new-cluster must ignore its old peers, which may still be running. Their promises
 // ([revline.Promise]) describe the old cluster's logs. Accepting one would make the member close revisions that it has
 // yet to assign.

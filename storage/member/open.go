@@ -123,8 +123,12 @@ func (m *Member) start(ctx context.Context, facts *datadir.Facts) error {
 	if err := m.openData(mark, journal); err != nil {
 		return err
 	}
-	abandoned, err := m.forceNewCluster(ctx)
+	hasForceFlag := m.cfg.ForceNewCluster && !facts.Request.IsPresent
+	abandoned, err := m.forceNewCluster(ctx, hasForceFlag)
 	if err != nil {
+		return err
+	}
+	if err := m.dir.RecordForced(hasForceFlag); err != nil {
 		return err
 	}
 	if err := m.loadLocalParts(); err != nil {

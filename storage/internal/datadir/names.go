@@ -14,6 +14,7 @@ const (
 	holderName  = "LOCK.pid"
 	originName  = "ORIGIN"
 	raiseName   = "RAISE"
+	forcedName  = "FORCED"
 	peersName   = "PEERS"
 	startedName = "STARTED"
 	markName    = "SYNCED"
@@ -81,7 +82,7 @@ func namesOf(roles role) (names []string) {
 		{keeper, []string{repairName, walDirName, DamagedName, StrayName}},
 		{transient, []string{tempName, lockName, holderName, TempLogFilesName}},
 		{bystander, []string{snapName, walName, signpostName, LostAndFound, FixturesName, RequestName}},
-		{storeFile, []string{originName, raiseName, peersName, PurgedName, arrivalName, seenName, markName, startedName, versionName}},
+		{storeFile, []string{originName, raiseName, forcedName, peersName, PurgedName, arrivalName, seenName, markName, startedName, versionName}},
 	} {
 		if row.role&roles != 0 {
 			names = append(names, row.names...)
