@@ -27,12 +27,14 @@ func ApplyEnv(fs *pflag.FlagSet, environ []string) (warnings []string, err error
 		}
 	}
 	var errs []error
+	var unknown []string
 	for _, kv := range environ {
 		key, value, _ := strings.Cut(kv, "=")
 		key = cleanKey(key)
 		if !strings.HasPrefix(key, envPrefix) {
 			if name := strings.ToUpper(key); strings.HasPrefix(name, envPrefix) && fs.Lookup(flagOfEnv(name)) != nil {
 				warnings = append(warnings, fmt.Sprintf("unrecognized environment variable %s: did you mean %s?", key, name))
+				unknown = append(unknown, key)
 			}
 			continue
 		}
@@ -42,6 +44,7 @@ func ApplyEnv(fs *pflag.FlagSet, environ []string) (warnings []string, err error
 		case value == "" || (name == ConfigFileFlag && cleanValue(value) == ""): // An empty variable counts as unset.
 		case flag == nil || (isCommandFlag(name) && !flag.Changed) || key != envName(name):
 			warnings = append(warnings, "unrecognized environment variable "+key)
+			unknown = append(unknown, key)
 		case flag.Changed:
 			warnings = append(warnings, fmt.Sprintf("environment variable %s is shadowed by flag --%s", key, name))
 		default:
@@ -67,7 +70,23 @@ func ApplyEnv(fs *pflag.FlagSet, environ []string) (warnings []string, err error
 			}
 		}
 	}
+	for _, key := range unknown {
+		errs = append(errs, checkNotMisspelt(fs, key))
+	}
 	return warnings, errors.Join(errs...)
+}
+
+// vitalFlags say where the data is, and who is admitted. Without one of them, a member would start empty or open.
+var vitalFlags = strings.Fields(`data-dir wal-dir client-cert-auth trusted-ca-file client-crl-file client-cert-allowed-cn
+	client-cert-allowed-hostname peer-client-cert-auth peer-trusted-ca-file peer-crl-file peer-cert-allowed-cn peer-cert-allowed-hostname`)
+
+// checkNotMisspelt refuses an unknown variable that seems to be meant for one of the vitalFlags, unless that flag is set.
+func checkNotMisspelt(fs *pflag.FlagSet, key string) error {
+	name := nearest(flagOfEnv(strings.ToUpper(key)), vitalFlags)
+	if flag := fs.Lookup(name); flag == nil || flag.Changed {
+		return nil
+	}
+	return fmt.Errorf("%s: there is no such variable; did you mean %s? If not, unset it", key, envName(name))
 }
 
 // hasPassword reports whether a flag's value may hold any characters.
