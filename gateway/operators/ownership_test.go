@@ -19,9 +19,13 @@ import (
 )
 
 // reusedNames is a store in which the namespace shop is created again at revision 7, and its Secret db at 8 and 10.
-type reusedNames struct{ Source }
+type reusedNames struct {
+	Source
+	// isPlaneReused is set if the whole control plane is created again at revision 7.
+	isPlaneReused bool
+}
 
-func (reusedNames) Versions(
+func (s reusedNames) Versions(
 	_ context.Context, r *member.VersionsRequest, begin func(*member.VersionsHead) error, emit func(*member.PastVersion) error,
 ) error {
 	// A version without a creation is a deletion.
@@ -46,6 +50,9 @@ func (reusedNames) Versions(
 	for i, row := range all {
 		var v member.PastVersion
 		v.Key = []byte("/registry/" + row.key)
+		if s.isPlaneReused && row.key == "namespaces/shop" {
+			v.Key = []byte("/registry/" + route.MarkerPath)
+		}
 		v.Rev.Main = row.revision
 		v.Head.Create = row.created
 		v.Tombstone = row.created == 0
@@ -62,17 +69,19 @@ func (reusedNames) Versions(
 }
 
 func TestRightReachesBackToCreationOfItsScope(t *testing.T) {
+	const successor = " in a new control plane"
 	// A user's name has the namespace and the object to which the user's right is limited.
 	rbac := authorizer.AuthorizerFunc(func(_ context.Context, a authorizer.Attributes) (authorizer.Decision, string, error) {
-		namespace, name, _ := strings.Cut(a.GetUser().GetName(), "/")
+		namespace, name, _ := strings.Cut(strings.TrimSuffix(a.GetUser().GetName(), successor), "/")
 		if (namespace == "*" || namespace == a.GetNamespace()) && (name == "*" || name == a.GetName()) {
 			return authorizer.DecisionAllow, "", nil
 		}
 		return authorizer.DecisionNoOpinion, "", nil
 	})
+	source := new(reusedNames)
 	s := &versions{
-		cfg:        &Config{Source: reusedNames{}, AcquireHistorySlot: func(context.Context) (func(), error) { return func() {}, nil }},
-		authorizer: &versionAuthorizer{chooser: &planeChooser{planes: route.NewPlanes("/registry"), source: reusedNames{}}, kube: rbac},
+		cfg:        &Config{Source: source, AcquireHistorySlot: func(context.Context) (func(), error) { return func() {}, nil }},
+		authorizer: &versionAuthorizer{chooser: &planeChooser{planes: route.NewPlanes("/registry"), source: source}, kube: rbac},
 	}
 	for _, c := range []struct {
 		user, path, namespace, name string
@@ -81,6 +90,7 @@ func TestRightReachesBackToCreationOfItsScope(t *testing.T) {
 	}{
 		{"*/*", "", "shop", "", 0, 0, "2 6 7 3 5 8 9 10 11"},
 		{"*/*", "secrets", "closed", "db", 4, 4, "4"},
+		{"*/*" + successor, "secrets", "", "", 0, 0, "8 9 10 11 since 7"},
 		{"shop/*", "", "shop", "", 0, 0, "7 8 9 10 11 since 7"},
 		{"shop/*", "", "", "", 0, 0, "7 8 9 10 11 since 7"},
 		{"shop/*", "secrets", "shop", "", 3, 0, "8 9 10 11 since 7"},
@@ -93,6 +103,7 @@ func TestRightReachesBackToCreationOfItsScope(t *testing.T) {
 		{"*/db", "secrets", "closed", "db", 0, 0, "forbidden"},
 		{"closed/*", "secrets", "closed", "", 0, 0, "forbidden"},
 	} {
+		source.isPlaneReused = strings.HasSuffix(c.user, successor)
 		q := query{path: c.path, namespace: c.namespace, name: c.name, limit: pageVersions}
 		q.from.Revision = c.from
 		q.to.Revision = c.to

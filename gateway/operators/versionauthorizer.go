@@ -128,7 +128,7 @@ type kubeUser struct {
 	*versionAuthorizer
 	userInfo  user.Info
 	decisions map[review]bool
-	// creations caches the results of creationOf.
+	// creations caches the results of rightSince, by scope.
 	creations map[objectRef]int64
 }
 

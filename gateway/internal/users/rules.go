@@ -236,7 +236,7 @@ func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller
 }
 
 // RecheckStream must be called before each message of a streamed range. It fails if the caller has lost its right, or if
-// the right begins later than it seemed to. A lagging member may not have known of any users at first.
+// the right begins later than it seemed to. A lagging member might not have known of any users at first.
 func (c Caller) RecheckStream(r *pb.RangeRequest) error {
 	return c.Recheck(func(now Caller) error {
 		if now.ReadableSince(r.Key, r.RangeEnd) > c.ReadableSince(r.Key, r.RangeEnd) {

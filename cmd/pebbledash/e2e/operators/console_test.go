@@ -135,13 +135,14 @@ func TestConsoleRights(t *testing.T) {
 		mine   = "?key=/registry/configmaps/one/a"
 		secret = "?key=/registry/secrets/one/s"
 	)
+	atGrant := "&at=" + strconv.FormatInt(then.Header.Revision, 10)
 	type rights struct{ may, mayNot []string }
 	everybody := rights{may: []string{""}}
 	table := map[string]rights{
 		"":             everybody,
 		"store":        {may: []string{"", "?of=configmaps", "?by=keys"}},
-		"keys":         {[]string{"?prefix=/registry/configmaps/", "?prefix=/registry/configmaps/&at=1s"}, []string{"", "?prefix=/registry/secrets/", "?at=1s", "?prefix="}},
-		"object":       {[]string{mine, mine + "&at=" + strconv.FormatInt(then.Header.Revision, 10)}, []string{secret, secret + "&at=2", secret + "&reveal=yes"}},
+		"keys":         {[]string{"?prefix=/registry/configmaps/", "?prefix=/registry/configmaps/" + atGrant}, []string{"", "?prefix=/registry/secrets/", "?at=1s", "?prefix="}},
+		"object":       {[]string{mine, mine + atGrant}, []string{secret, secret + "&at=2", secret + "&reveal=yes"}},
 		"versions":     {[]string{mine}, []string{secret, "?key="}},
 		"diff":         {[]string{mine}, []string{secret, secret + "&reveal=yes"}},
 		"changed":      {[]string{"?of=/registry/configmaps/", "?of=cm/a", "?of=cm/one/a"}, []string{"", "?of=one", "?of=secrets/s", "?of=/registry/secrets/", "?of=/"}},

@@ -208,6 +208,7 @@ func TestWatchEndsWithItsRight(t *testing.T) {
 			m.addUser(t, user, "/lost", "")
 			must(m.root.UserGrantRole(ctx, user, "lent"))
 			client := m.logIn(t, user)
+			m.put(t, "/other", "") // etcd's client resumes a quiet watch at the revision of its creation, and would repeat its event.
 			lost := client.Watch(ctx, "/lost", clientv3.WithCreatedNotify())
 			require.True(t, (<-lost).Created)
 			lent := client.Watch(ctx, "/lent", clientv3.WithCreatedNotify())

@@ -1,0 +1,42 @@
+package migrationsvc
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+	"github.com/pebbledash/pebbledash/storage/auth"
+)
+
+// storeAt is a Store that knows only its revision.
+type storeAt struct {
+	Store
+	revision int64
+}
+
+func (s storeAt) Revision() int64 { return s.revision }
+
+// etcd has no dates of grants, so a mirror dates each grant when it first copies it.
+func TestMirrorDatesNewGrants(t *testing.T) {
+	existing := map[string][]byte{
+		"meta":     []byte(`{"enabled":true,"revision":5}`),
+		"role/a":   []byte(`{"name":"a","permissions":[{"type":0,"key":"YQ=="}]}`),
+		"user/old": []byte(`{"name":"old","roles":["a"],"since":5}`),
+	}
+	source := []*migrationpb.Row{{Key: "user/new", Value: []byte(`{"name":"new","roles":["a"],"since":5}`)}}
+	for key, value := range existing {
+		source = append(source, &migrationpb.Row{Key: key, Value: value})
+	}
+	for _, revision := range []int64{10, 20} {
+		rows, err := (&Server{Store: storeAt{revision: revision}}).withGrantDates(existing, source)
+		require.NoError(t, err)
+		for _, row := range rows {
+			existing[row.Key] = row.Value
+		}
+		state, err := auth.Load(0, existing)
+		require.NoError(t, err)
+		require.Zero(t, state.ReadableSince("old", []byte("a"), nil))
+		require.EqualValues(t, 10, state.ReadableSince("new", []byte("a"), nil))
+	}
+}
