@@ -80,8 +80,11 @@ func TestTenant(t *testing.T) {
 	store := server.Run(t, server.Config{Binary: server.PebbledashOnly(t).Path, Args: []string{
 		"--listen-operators-urls=" + urls[0], "--console", "--etcd-prefix=/*", "--control-plane-quota-bytes=1Mi", "--bcrypt-cost=4",
 	}}).Endpoint()
-	for key, size := range map[string]int{"/team-a/configmaps/shop/catalog": 900_000, "/team-a/secrets/billing/db": 140_000, "/team-b/pods/neighbour/p": 5000} {
-		put(t, store, key, `{"kind":"Thing","metadata":{"name":"x"}}`+strings.Repeat(" ", size))
+	post := func(path, body string) {
+		resp, err := http.Post(store+"/v3/auth/"+path, "application/json", strings.NewReader(body))
+		require.NoError(t, err)
+		require.NoError(t, resp.Body.Close())
+		require.Equal(t, http.StatusOK, resp.StatusCode, path)
 	}
 	encode := func(s string) string { return base64.StdEncoding.EncodeToString([]byte(s)) }
 	for _, call := range [][2]string{
@@ -91,13 +94,14 @@ func TestTenant(t *testing.T) {
 		{"role/add", `{"name":"team-a"}`},
 		{"role/grant", `{"name":"team-a","perm":{"permType":"READWRITE","key":"` + encode("/team-a/") + `","range_end":"` + encode("/team-a0") + `"}}`},
 		{"user/grant", `{"user":"team-a","role":"team-a"}`},
-		{"enable", `{}`},
 	} {
-		resp, err := http.Post(store+"/v3/auth/"+call[0], "application/json", strings.NewReader(call[1]))
-		require.NoError(t, err)
-		require.NoError(t, resp.Body.Close())
-		require.Equal(t, http.StatusOK, resp.StatusCode, call[0])
+		post(call[0], call[1])
 	}
+	// The objects follow the grant, because a right does not reach back.
+	for key, size := range map[string]int{"/team-a/configmaps/shop/catalog": 900_000, "/team-a/secrets/billing/db": 140_000, "/team-b/pods/neighbour/p": 5000} {
+		put(t, store, key, `{"kind":"Thing","metadata":{"name":"x"}}`+strings.Repeat(" ", size))
+	}
+	post("enable", `{}`)
 
 	b := openProxy(t, chromium, "/team-a has used 99% of its quota", urls[0], "--user=team-a:p")
 	for i, page := range [][2]string{
