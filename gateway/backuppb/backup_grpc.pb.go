@@ -33,9 +33,9 @@ const (
 type BackupClient interface {
 	// Create makes a checkpoint of the database, and sends the files that the caller lacks:
 	//
-	//	server: head
-	//	server: files     client: wanted     server: the wanted files' chunks, in order
-	//	... until all files are announced; then the server ends the call.
+	//   server: head
+	//   server: files     client: wanted     server: the wanted files' chunks, in order
+	//   ... until all files are announced; then the server ends the call.
 	//
 	// A file ends after as many bytes as its size says.
 	Create(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[CreateRequest, CreateResponse], error)
@@ -93,9 +93,9 @@ type Backup_ChangesClient = grpc.ServerStreamingClient[ChangesResponse]
 type BackupServer interface {
 	// Create makes a checkpoint of the database, and sends the files that the caller lacks:
 	//
-	//	server: head
-	//	server: files     client: wanted     server: the wanted files' chunks, in order
-	//	... until all files are announced; then the server ends the call.
+	//   server: head
+	//   server: files     client: wanted     server: the wanted files' chunks, in order
+	//   ... until all files are announced; then the server ends the call.
 	//
 	// A file ends after as many bytes as its size says.
 	Create(grpc.BidiStreamingServer[CreateRequest, CreateResponse]) error
