@@ -50,6 +50,7 @@
 //	ingest.go           receipt of a raft snapshot, which replaces all rows
 //	view.go             the View, from which etcd's snapshot files are written
 //	view_readahead.go   batched reading of a View's versions
+//	raise.go            the revision at which a store continues after a loss of writes
 //	restore.go          import of etcd's snapshot files
 //	restore_rewritten.go  the keys of such an import that may have left their lease
 //	delta.go            the versions between two revisions, for incremental backups

@@ -2,8 +2,8 @@ package mvcc
 
 import "time"
 
-// revisionsPerEra is what the clock of RevisionAbove counts until the year 2286. Nine eras fit below 2^53, up to which JSON's
-// numbers are exact.
+// revisionsPerEra is the count that the clock of RevisionAbove reaches in the year 2286. Nine eras fit below 2^53, up to which
+// JSON's numbers are exact.
 const revisionsPerEra = 1e15
 
 // RevisionAbove returns the revision at which a store continues after it has lost an unknown number of writes. floor is the

@@ -19,6 +19,8 @@
 //	verdict.go      the file REPAIR, and DamageError
 //	versionfile.go  the file VERSION
 //	origin.go       the file ORIGIN
+//	raise.go        the file RAISE
+//	forced.go       the file FORCED
 //	peers.go        the files PEERS and SEEN
 //	started.go      the file STARTED, and the check for an emptied directory
 //	waldir.go       --wal-dir, and the file WALDIR

@@ -148,7 +148,8 @@ func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans
 		dir := filepath.Join(tb.TempDir(), "data")
 		urls, err := server.FreeURLs(1)
 		require.NoError(tb, err)
-		output := r.Run(tb, "restore", "--at="+at, "--data-dir="+dir, "--initial-cluster=default="+urls[0], "--initial-advertise-peer-urls="+urls[0])
+		output := r.Run(tb, "restore", "--at="+at, "--keep-revisions", "--data-dir="+dir,
+			"--initial-cluster=default="+urls[0], "--initial-advertise-peer-urls="+urls[0])
 		// Read the restored revision from the command's output. The restored member's current revision may be higher,
 		// because leases can expire after the member starts.
 		var restoredAt int64

@@ -140,7 +140,7 @@ func (c *backupCluster) destroyAndRestore(t *testing.T) {
 	newest := spans[len(spans)-1]
 	t.Logf("the repository ends %v before the disaster", lost.Sub(newest.To.Time))
 	for _, m := range c.store {
-		args := []string{"restore", "--line=" + newest.Line, "--at=" + formatRevision(newest.To.Revision), "--bump-revision=1000000000", "--mark-compacted"}
+		args := []string{"restore", "--line=" + newest.Line, "--at=" + formatRevision(newest.To.Revision)}
 		for _, arg := range m.args {
 			if strings.HasPrefix(arg, "--name=") || strings.HasPrefix(arg, "--data-dir=") || strings.HasPrefix(arg, "--initial-") {
 				args = append(args, arg)

@@ -181,7 +181,8 @@ func (s *soak) requireRestores(t *testing.T, repository backups.Repository) {
 	repository.WaitFor(t, revision)
 	urls, err := server.FreeURLs(1)
 	require.NoError(t, err)
-	repository.Run(t, "restore", "--at="+formatRevision(revision), "--data-dir="+dir, "--initial-cluster=default="+urls[0], "--initial-advertise-peer-urls="+urls[0])
+	repository.Run(t, "restore", "--at="+formatRevision(revision), "--keep-revisions", "--data-dir="+dir,
+		"--initial-cluster=default="+urls[0], "--initial-advertise-peer-urls="+urls[0])
 	restored := server.Run(t, server.Config{Binary: repository.Program, DataDir: dir, PeerURL: urls[0], Args: []string{"--etcd-prefix=" + s.prefix()}})
 	want, err := s.storeClient(t).Get(t.Context(), "", clientv3.WithPrefix(), clientv3.WithRev(revision))
 	require.NoError(t, err)

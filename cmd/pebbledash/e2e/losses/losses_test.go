@@ -47,7 +47,7 @@ type world struct {
 	client  *clientv3.Client
 	copies  []storedCopy
 
-	// values is what the keys must hold.
+	// values holds the expected value of each key.
 	values [2]string
 	// revisions lists every revision that a write has got.
 	revisions []int64

@@ -74,7 +74,7 @@ func TestOneControlPlaneFromBackup(t *testing.T) {
 	require.NoError(t, err)
 	require.NotContains(t, string(content), "neighbour")
 
-	m.run("snapshot", "restore", file, "--data-dir="+data)
+	m.run("snapshot", "restore", file, "--keep-revisions", "--data-dir="+data)
 	restored := connect(t, server.Run(t, server.Config{Binary: target.Path, DataDir: data}))
 	got, err := restored.Get(t.Context(), "/", clientv3.WithPrefix())
 	require.NoError(t, err)

@@ -55,6 +55,9 @@ func runExpectingFailure(t *testing.T, binary string, args ...string) string {
 
 func restoreBackup(t *testing.T, binary, repository, id, dir string, urls []memberURLs, i int, more ...string) {
 	t.Helper()
+	if len(more) == 0 {
+		more = keepRevisions(t, binary)
+	}
 	run(t, binary, append([]string{
 		"backup", "restore", id, "--repository=" + repository, "--data-dir=" + dir, "--name=" + fmt.Sprintf("m%d", i),
 		"--initial-cluster=" + initialCluster(urls), "--initial-advertise-peer-urls=" + urls[i].peer,

@@ -118,8 +118,19 @@ func stop(t *testing.T, s *server.Server) {
 
 func restore(t *testing.T, binary, file, dir string, urls []memberURLs, i int) {
 	t.Helper()
-	run(t, binary, "snapshot", "restore", file, "--data-dir="+dir, "--name="+fmt.Sprintf("m%d", i),
-		"--initial-cluster="+initialCluster(urls), "--initial-advertise-peer-urls="+urls[i].peer)
+	run(t, binary, append([]string{
+		"snapshot", "restore", file, "--data-dir=" + dir, "--name=" + fmt.Sprintf("m%d", i),
+		"--initial-cluster=" + initialCluster(urls), "--initial-advertise-peer-urls=" + urls[i].peer,
+	}, keepRevisions(t, binary)...)...)
+}
+
+// keepRevisions returns the flags with which a program restores an exact copy. etcdutl and older releases need none.
+func keepRevisions(t *testing.T, binary string) []string {
+	t.Helper()
+	if binary != server.Program(t).Path {
+		return nil
+	}
+	return []string{"--keep-revisions"}
 }
 
 func client(t *testing.T, url, user string) *clientv3.Client {
