@@ -168,7 +168,7 @@ func (s *Stream) Add(watch Watch) (w *Watcher, revision int64, err error) {
 	revision = max(h.window.published.Load(), h.source.Revision())
 	w = &Watcher{
 		stream: s, key: watch.Key, end: watch.End, start: watch.Start, next: watch.Start,
-		noPut: watch.NoPut, noDelete: watch.NoDelete, noDeleteUpTo: watch.NoDeleteUpTo, previous: watch.Previous,
+		noPut: watch.NoPut, noDelete: watch.NoDelete, previous: watch.Previous,
 		owner: watch.Owner, streamIndex: len(s.watchers),
 	}
 	if w.next <= 0 {
@@ -219,7 +219,7 @@ func (s *Stream) PutBack(d *Delivery, first int) *Watcher {
 	old := d.Watcher
 	w := &Watcher{
 		stream: s, key: old.key, end: old.end, start: old.start, next: d.Events[first].revision, started: true,
-		noPut: old.noPut, noDelete: old.noDelete, noDeleteUpTo: old.noDeleteUpTo, previous: old.previous,
+		noPut: old.noPut, noDelete: old.noDelete, previous: old.previous,
 		owner: old.owner, streamIndex: len(s.watchers),
 	}
 	// Count the new watcher before the old one goes, so that the hub never sees none.

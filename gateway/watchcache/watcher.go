@@ -14,8 +14,6 @@ type Watch struct {
 	Start int64
 	// NoPut filters out puts. NoDelete filters out deletions.
 	NoPut, NoDelete bool
-	// NoDeleteUpTo filters out the deletions up to this revision.
-	NoDeleteUpTo int64
 	// Previous declares that the watcher needs PrevKv. Setting it does not add PrevKv to the events, so the caller must
 	// also call Hub.Previous for each event.
 	Previous bool
@@ -28,7 +26,6 @@ type Watcher struct {
 	stream            *Stream
 	key, end          []byte
 	start             int64 // 0 if the watch began at the current revision
-	noDeleteUpTo      int64
 	noPut, noDelete   bool
 	previous, removed bool
 	owner             any
@@ -75,7 +72,7 @@ func (w *Watcher) Owner() any { return w.owner }
 
 func (w *Watcher) wants(e *Event) bool {
 	if e.kind == mvccpb.Event_DELETE {
-		return !w.noDelete && e.revision > w.noDeleteUpTo
+		return !w.noDelete
 	}
 	return !w.noPut
 }

@@ -113,7 +113,11 @@ func TestRightDoesNotReachBack(t *testing.T) {
 		must(client.Get(ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(5)))
 		first := <-client.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(4))
 		require.EqualValues(t, 5, first.CompactRevision, user)
-		first = <-client.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(5), clientv3.WithPrevKV())
+		// The deletion at revision 5 must neither name its key, nor be skipped: the client may have seen that key.
+		first = <-client.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(5))
+		require.Empty(t, first.Events, user)
+		require.EqualValues(t, 6, first.CompactRevision, user)
+		first = <-client.Watch(ctx, stays, clientv3.WithRev(5), clientv3.WithPrevKV())
 		require.Contains(t, string(first.Events[0].PrevKv.Value), "inherited", user)
 	}
 

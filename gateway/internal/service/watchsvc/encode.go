@@ -4,6 +4,7 @@ import (
 	"log/slog"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc/mem"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
@@ -124,7 +125,11 @@ func (m *eventsMessage) sendFragments(limit int, send func(any) error) error {
 
 // prepareEvent returns an event for a message, with the previous value if w asks for it.
 func (ws *watchStream) prepareEvent(w *watch, e *watchcache.Event) (pbencode.Event, error) {
-	if !w.prevKV || e.Revision() <= w.since {
+	predatesRight := e.Revision() <= w.since
+	if predatesRight && e.Type() == mvccpb.Event_DELETE {
+		return pbencode.Event{}, errEarlierDeletion
+	}
+	if !w.prevKV || predatesRight {
 		return pbencode.NewEvent(e.Type(), e.KV(), nil), nil
 	}
 	prev, err := ws.server.cfg.Hub.Previous(e)

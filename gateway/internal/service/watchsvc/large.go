@@ -77,6 +77,8 @@ func (ws *watchStream) deliverLarge(ctx context.Context, w *watch, d *watchcache
 	switch {
 	case compacted != 0:
 		return ws.cancelCompacted(w, compacted)
+	case errors.Is(err, errEarlierDeletion):
+		return ws.cancelBefore(w, w.since+1)
 	case errors.Is(err, errLargeResponse):
 		ws.server.cfg.OnRefusal("a revision has more events than fit in a watch response", slog.Int64("revision", d.Revision))
 		ws.events.Remove(d.Watcher)

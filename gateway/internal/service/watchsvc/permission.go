@@ -2,6 +2,7 @@ package watchsvc
 
 import (
 	"context"
+	"errors"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -13,6 +14,16 @@ import (
 // that are still permitted. The others are refused with the usual error. Cancelling a single watch would not do: the
 // stream's token cannot be replaced, and etcd's client does not report the reason of a cancellation.
 var errRightEnded = status.Error(codes.Unavailable, "pebbledash: the user's password, roles or permissions have changed; log in and watch again")
+
+// errEarlierDeletion means that a watch has reached a deletion from before its right. The event would name a key of the
+// earlier owner, and without it a client that has seen the key would keep it. So the watch must end.
+var errEarlierDeletion = errors.New("watchsvc: a deletion precedes the right to watch it")
+
+// cancelBefore ends w as if the revisions before the given one were compacted.
+func (ws *watchStream) cancelBefore(w *watch, revision int64) error {
+	ws.events.Remove(w.watcher)
+	return ws.cancelCompacted(w, revision)
+}
 
 // setCaller remembers the users and roles with which the stream's watches were checked, and awaits their next change.
 func (ws *watchStream) setCaller(by users.Caller) {

@@ -63,6 +63,10 @@ func (ws *watchStream) sendEvents(ctx context.Context, w *watch, d *watchcache.D
 			bytesBefore = heldBytes
 		}
 		ev, err := ws.prepareEvent(w, e)
+		if errors.Is(err, errEarlierDeletion) {
+			ws.trim(m)
+			return ws.cancelBefore(w, w.since+1)
+		}
 		if err != nil {
 			return err
 		}

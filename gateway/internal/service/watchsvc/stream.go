@@ -351,7 +351,8 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 	if refusal != nil {
 		return ws.refuse(rpcerr.ToGRPC(refusal).Error())
 	}
-	if len(ws.watches) == 0 {
+	// The next recheck must cover each change after the check of this watch.
+	if len(ws.watches) == 0 || by.State.Version() < ws.caller.State.Version() {
 		ws.setCaller(by)
 	}
 	switch {
@@ -361,7 +362,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 		return ws.refuse(reasonDuplicateID)
 	}
 	w := &watch{id: r.WatchId, prevKV: r.PrevKv, fragment: r.Fragment, quiet: true, key: key, end: end, since: by.ReadableSince(key, end)}
-	options := watchcache.Watch{Key: key, End: end, Start: r.StartRevision, Previous: r.PrevKv, NoDeleteUpTo: w.since, Owner: w}
+	options := watchcache.Watch{Key: key, End: end, Start: r.StartRevision, Previous: r.PrevKv, Owner: w}
 	for _, f := range r.Filters {
 		switch f {
 		case pb.WatchCreateRequest_NOPUT:
@@ -397,8 +398,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 	err := ws.send(&pb.WatchResponse{Header: ws.server.Header(revision), WatchId: w.id, Created: true})
 	if err == nil && cmp.Or(r.StartRevision, revision+1) < w.since {
 		// To the caller, the revisions before its right are compacted.
-		ws.events.Remove(w.watcher)
-		return ws.cancelCompacted(w, w.since)
+		return ws.cancelBefore(w, w.since)
 	}
 	return err
 }
