@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"net/http"
 	"time"
@@ -19,6 +20,7 @@ import (
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/telemetry"
 	"github.com/pebbledash/pebbledash/gateway/backupclient"
 	"github.com/pebbledash/pebbledash/gateway/dial"
+	"github.com/pebbledash/pebbledash/gateway/serving/httpaccess"
 	"github.com/pebbledash/pebbledash/gateway/serving/pages"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/entrance"
@@ -98,7 +100,7 @@ List all members in --endpoints. If authentication is enabled, only root may run
 			if err != nil {
 				return fmt.Errorf("--listen-metrics: %w", err)
 			}
-			server := followerServer(follower, registry)
+			server := followerServer(follower, registry, cfg.Logger)
 			defer func() { _ = server.Close() }()
 			go func() { _ = server.Serve(listener) }()
 		}
@@ -110,7 +112,7 @@ List all members in --endpoints. If authentication is enabled, only root may run
 	return cmd
 }
 
-func followerServer(follower *backupclient.Follower, metrics prometheus.Gatherer) *http.Server {
+func followerServer(follower *backupclient.Follower, metrics prometheus.Gatherer, logger *slog.Logger) *http.Server {
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{MaxRequestsInFlight: 4}))
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "ok\n") })
@@ -121,7 +123,12 @@ func followerServer(follower *backupclient.Follower, metrics prometheus.Gatherer
 		}
 		_, _ = io.WriteString(w, "ok\n")
 	})
-	server := pages.NewServer(mux)
+	access := httpaccess.New(httpaccess.Config{Logger: logger, Clock: clock.Real{}})
+	server := pages.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if access.CheckPage(w, r) {
+			mux.ServeHTTP(w, r)
+		}
+	}))
 	server.ReadTimeout = time.Minute
 	server.WriteTimeout = time.Minute
 	entrance.LimitHTTP(server)
