@@ -95,7 +95,8 @@ func (l *Line) sharesCluster(other *Line) bool {
 // count.
 func (l *Line) rewinds(other *Line) bool {
 	first := l.Backups[0]
-	return !first.Unconfirmed && other.precedes(l) && first.Revision < other.lastPoint().Revision
+	isLater := other.precedes(l) && first.ID > other.Backups[0].ID // IDs grow even if the clock is set back.
+	return !first.Unconfirmed && isLater && first.Revision < other.lastPoint().Revision
 }
 
 // precedes reports whether l ended before the other line began.
