@@ -256,13 +256,20 @@ func (m *Member) CheckDispensable(ctx context.Context) error {
 }
 
 // Discard frees the databases of a member that has failed and was closed. They would run until the process ends.
-func (m *Member) Discard() {
-	for _, c := range []io.Closer{m.state, m.logs, m.history} {
+// The channel is closed once the history, which writes a file when it closes, is done.
+func (m *Member) Discard() <-chan struct{} {
+	discard := func(c io.Closer) <-chan struct{} {
+		done := make(chan struct{})
 		go func() {
+			defer close(done)
 			defer func() { _ = recover() }() // A failed database may hang or panic.
 			_ = c.Close()
 		}()
+		return done
 	}
+	discard(m.state)
+	discard(m.logs)
+	return discard(m.history)
 }
 
 // StopLastGroup stops this member's replica of the last group.

@@ -119,7 +119,7 @@ func TestReadingNeverHarms(t *testing.T) {
 			write(m, 0)
 			require.NoError(t, m.Close())
 			m = start(t, disk, routes, configure)
-			defer m.Discard()
+			defer func() { <-m.Discard() }()
 			defer m.Close() // Its last flush may fail.
 			write(m, 1)
 			earlier, err := m.Checkpoint(ctx)
