@@ -42,6 +42,8 @@
 //	gatedfs.go  GatedFS, which asks before each change of a directory
 //	fs.go           the file system interface, free space, directory syncs, and file systems for tests
 //	ephemeralfs.go  the file system that encrypts temporary files with keys in memory
+//	unnamedfs.go    the file system whose files a killed process leaves empty
+//	unnamed_linux.go  files without a name; unnamed_other.go has none
 //	tablefs.go      buffered writes to tables and blob files
 //	writeback.go    the portions in which those files reach the disk
 //	logfs.go        preallocation of write-ahead logs

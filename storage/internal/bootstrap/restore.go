@@ -137,7 +137,11 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ RestoreResult, err error
 		Name: cfg.Name, ClusterID: initial.ID, MemberID: self.ID,
 		Routes: cfg.Routes.String(), Voters: initial.Members,
 	}
-	res, err := restoreState(ctx, cfg, dir)
+	restore := restoreState
+	if cfg.Files != nil && cfg.Files.Repository.IsEncrypted() && cfg.FS == engine.OSFS() {
+		restore = restoreUnnamed
+	}
+	res, err := restore(ctx, cfg, dir)
 	if err != nil {
 		return RestoreResult{}, err
 	}
@@ -247,6 +251,18 @@ func ImportState(ctx context.Context, cfg RestoreConfig) (RestoreResult, error) 
 	}
 	cfg.FS = dir.FS()
 	return restoreState(ctx, cfg, dir)
+}
+
+// restoreUnnamed is like restoreState, but a killed process leaves nothing of what it has decrypted.
+func restoreUnnamed(ctx context.Context, cfg RestoreConfig, dir *datadir.Dir) (RestoreResult, error) {
+	unnamed := engine.NewUnnamedFS()
+	defer unnamed.Close()
+	cfg.FS = unnamed
+	res, err := restoreState(ctx, cfg, dir)
+	if err != nil {
+		return res, err
+	}
+	return res, unnamed.Publish()
 }
 
 // restoreState creates the Pebble database in dir, and fills it from the backup or snapshot file in cfg.

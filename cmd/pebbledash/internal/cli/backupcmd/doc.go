@@ -13,7 +13,6 @@
 //	plane.go          finds a control plane in a restored backup
 //	verify.go         "backup verify", and scratch directories
 //	newfile.go        writes a file that appears only when it is complete
-//	newfile_linux.go  files without a name; newfile_other.go has none
 //	restore_flags.go  the flags of both restore commands that describe the new member
 //	skipexisting.go   --skip-existing of both restore commands, and its staging directory
 package backupcmd

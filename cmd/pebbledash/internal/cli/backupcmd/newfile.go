@@ -18,7 +18,7 @@ func writeNewFile(path string, write func(io.Writer) error) error {
 	if _, err := os.Lstat(path); err == nil {
 		return &fs.PathError{Op: "create", Path: path, Err: fs.ErrExist}
 	}
-	file, link, err := createUnnamed(filepath.Dir(path))
+	file, err := engine.CreateUnnamed(filepath.Dir(path))
 	isNamed := err != nil
 	if isNamed {
 		if file, err = os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600); err != nil {
@@ -29,7 +29,7 @@ func writeNewFile(path string, write func(io.Writer) error) error {
 		err = file.Sync()
 	}
 	if err == nil && !isNamed {
-		err = link(path)
+		err = engine.LinkUnnamed(file, path)
 		isNamed = err == nil
 	}
 	if err = errors.Join(err, file.Close()); err == nil {

@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/spf13/cobra"
@@ -15,7 +16,19 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/testing/etcdclient"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 	"github.com/pebbledash/pebbledash/storage/backup"
+	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
+
+// contentOf concatenates the files below dir.
+func contentOf(dir string) (all string) {
+	_ = filepath.WalkDir(dir, func(path string, _ fs.DirEntry, _ error) error {
+		content, _ := os.ReadFile(path) // The database may delete a file meanwhile.
+		all += string(content)
+		return nil
+	})
+	return all
+}
 
 // A kill leaves the files as they are at that moment. So no file must be readable while "restore --to-snapshot" runs.
 func TestNoPlainFileDuringRestore(t *testing.T) {
@@ -34,15 +47,6 @@ func TestNoPlainFileDuringRestore(t *testing.T) {
 	m, err := r.Newest(t.Context())
 	require.NoError(t, err)
 
-	// contentOf concatenates the files below dir.
-	contentOf := func(dir string) (all string) {
-		_ = filepath.WalkDir(dir, func(path string, _ fs.DirEntry, _ error) error {
-			content, _ := os.ReadFile(path) // The database may delete a file meanwhile.
-			all += string(content)
-			return nil
-		})
-		return all
-	}
 	dir := t.TempDir()
 	var meanwhile string
 	require.NoError(t, writeNewFile(filepath.Join(dir, "snapshot"), func(out io.Writer) error {
@@ -57,6 +61,46 @@ func TestNoPlainFileDuringRestore(t *testing.T) {
 	require.NotEmpty(t, meanwhile)
 	require.NotRegexp(t, secret+"|pebble_version", meanwhile)
 	require.Contains(t, contentOf(dir), secret)
+}
+
+// Nor must a file of a data directory be readable before the restore is complete.
+func TestNoPlainFileInUnfinishedDataDir(t *testing.T) {
+	addr := server.Run(t, server.Config{Binary: server.PebbledashOnly(t).Path}).Endpoint()
+	client := etcdclient.New(t, clientv3.Config{}, addr)
+	keyText, err := backup.NewKeyFile()
+	require.NoError(t, err)
+	keyFile := filepath.Join(t.TempDir(), "key")
+	require.NoError(t, writeKeyFile(keyFile, keyText))
+	repository := t.TempDir()
+	for _, value := range []string{"full", "incremental"} {
+		_, err = client.Put(t.Context(), value, "the-password")
+		require.NoError(t, err)
+		create := newBackupCreate(nil)
+		create.SetOut(io.Discard)
+		create.SetErr(io.Discard)
+		create.SetArgs([]string{"--endpoints=" + addr, "--repository=" + repository, "--encryption-key-file=" + keyFile})
+		require.NoError(t, create.ExecuteContext(t.Context()))
+	}
+	key, err := backup.ParseKey(strings.NewReader(keyText))
+	require.NoError(t, err)
+	r, err := backup.Open(t.Context(), backup.Config{Dir: repository, Key: key})
+	require.NoError(t, err)
+	m, err := r.Newest(t.Context())
+	require.NoError(t, err)
+	routes, err := route.Decode(m.Routes)
+	require.NoError(t, err)
+
+	dir := t.TempDir()
+	var meanwhile strings.Builder
+	_, err = member.Restore(t.Context(), member.RestoreConfig{
+		Dir: dir, Name: "m", PeerURLs: []string{"http://127.0.0.1:2380"}, InitialCluster: "m=http://127.0.0.1:2380", Routes: routes,
+		Files: &member.BackupFiles{Repository: r, Plan: m.Plan(), Progress: func(int64) {
+			meanwhile.WriteString("|" + contentOf(filepath.Join(dir, "state")))
+		}},
+	})
+	require.NoError(t, err)
+	require.Regexp(t, `^\|+$`, meanwhile.String())
+	require.Contains(t, contentOf(filepath.Join(dir, "state")), "pebble_version")
 }
 
 // A file that appears during the write is not replaced.
