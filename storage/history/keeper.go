@@ -83,6 +83,10 @@ func (k *keeper) BeginRound(from, to int64) {
 		k.sealUntil = max(k.sealUntil, to)
 	}
 	if from < k.sealUntil {
+		// A scrub may repeat work after a crash. The gap must not take in what is already covered.
+		if n := len(k.covered); n > 0 {
+			k.lastMissing = max(k.lastMissing, k.covered[n-1].To)
+		}
 		k.newestKept = max(from, k.lastMissing)
 		if earlier, ok := reaching(st.Covered(sealedGroup(k.group)), k.newestKept); ok {
 			k.newestKept = earlier.From

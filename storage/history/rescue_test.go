@@ -65,10 +65,39 @@ func TestShortLackOfSpaceLeavesNoGap(t *testing.T) {
 	require.Len(t, round().Gaps, 1, "the history stops adding")
 }
 
+// repeatScrubs restarts the member as after a crash that has lost the progress of all scrubs.
+func (m *member) repeatScrubs() {
+	m.t.Helper()
+	m.close()
+	require.NoError(m.t, m.fs.RemoveAll("state"))
+	m.open()
+	m.apply()
+}
+
+func TestCrashDuringLackOfSpaceWidensNoGap(t *testing.T) {
+	h := newTimeline(1)
+	m, disk := newMemberOnDisk(t, h)
+	write := func() {
+		for range 5 {
+			h.write(time.Minute, "/registry/pods/a")
+		}
+	}
+	write()
+	m.scrubAll()
+	exact := h.rev
+	disk.left = 100 * mib
+	write()
+	m.scrubAll()
+	write()
+	m.repeatScrubs()
+	m.scrubAll()
+	require.Equal(t, []history.Interval{{From: exact, To: h.rev}}, m.history.Reach(mvcc.CoreGroup, m.store.CompleteFrom()).Gaps)
+}
+
 // Whatever the free space does, each revision that the history claims is exact.
 func TestReachIsExactDespiteLackOfSpace(t *testing.T) {
 	numGaps := 0
-	for seed := range uint64(10) {
+	for seed := range uint64(20) {
 		h := newTimeline(seed)
 		m, disk := newMemberOnDisk(t, h)
 		isLossy := seed%2 == 0
@@ -78,6 +107,9 @@ func TestReachIsExactDespiteLackOfSpace(t *testing.T) {
 			}
 			h.compact(h.rev)
 			m.apply()
+			if h.rng.IntN(4) == 0 {
+				m.repeatScrubs()
+			}
 			m.scrub(1, func() bool {
 				disk.left = []uint64{1 << 30, 100 * mib}[h.rng.IntN(2)]
 				if isLossy && h.rng.IntN(10) == 0 {
