@@ -1,0 +1,9 @@
+package gateway
+
+import (
+	"testing"
+
+	"github.com/pebbledash/pebbledash/pkg/testing/leaks"
+)
+
+func TestMain(m *testing.M) { leaks.Main(m) }

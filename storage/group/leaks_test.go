@@ -1,0 +1,9 @@
+package group
+
+import (
+	"testing"
+
+	"github.com/pebbledash/pebbledash/pkg/testing/leaks"
+)
+
+func TestMain(m *testing.M) { leaks.Main(m) }
