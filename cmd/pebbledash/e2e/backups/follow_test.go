@@ -126,7 +126,7 @@ func testFollow(t *testing.T, b *Bucket) {
 		peers = append(peers, m.PeerURL())
 	}
 	for i, m := range members {
-		r.Run(t, "restore", fmt.Sprint("--at=", last), "--data-dir="+m.DataDir(), "--name="+server.MemberName(i),
+		r.Run(t, "restore", fmt.Sprint("--at=", last), "--keep-revisions", "--data-dir="+m.DataDir(), "--name="+server.MemberName(i),
 			"--initial-cluster="+server.InitialCluster(peers), "--initial-advertise-peer-urls="+peers[i])
 		require.NoError(t, m.StartAsync())
 	}

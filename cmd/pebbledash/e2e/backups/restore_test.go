@@ -217,7 +217,8 @@ func TestIncrementAfterSegments(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	urls, err := server.FreeURLs(1)
 	require.NoError(t, err)
-	r.Run(t, "restore", "latest", "--skip-existing", "--data-dir="+dir, "--initial-cluster=default="+urls[0], "--initial-advertise-peer-urls="+urls[0])
+	r.Run(t, "restore", "latest", "--keep-revisions", "--skip-existing", "--data-dir="+dir,
+		"--initial-cluster=default="+urls[0], "--initial-advertise-peer-urls="+urls[0])
 	restored := shopOf(t, server.Config{Binary: s.program, DataDir: dir, PeerURL: urls[0]})
 	want, err := s.client.HashKV(ctx, s.Endpoint(), last)
 	require.NoError(t, err)

@@ -237,6 +237,24 @@ func (c *cluster) requireAll(want []string) {
 	}
 }
 
+// restoredDump is like dump for a cluster that must have raised its revision. Compare it with asRestored.
+func (c *cluster) restoredDump(i int) []string {
+	lines := c.dump(i)
+	require.Regexp(c.t, `^\d{15} `, lines[0])
+	require.Len(c.t, asRestored(lines), len(lines), "no event is left")
+	return asRestored(lines)
+}
+
+// asRestored returns a dump without the store's revision and the events, which a restore does not keep.
+func asRestored(dump []string) (lines []string) {
+	for _, line := range dump {
+		if !strings.HasPrefix(line, "PUT ") && !strings.HasPrefix(line, "DELETE ") {
+			lines = append(lines, strings.TrimLeft(line, "0123456789"))
+		}
+	}
+	return lines
+}
+
 // files returns the checksums of a member's files.
 func (c *cluster) files(i int) map[string][sha256.Size]byte {
 	sums := map[string][sha256.Size]byte{}

@@ -63,6 +63,6 @@ func TestSwappedFolder(t *testing.T) {
 		require.Contains(t, c.refusal(0, released), "member/wal", "an older release must not begin an empty store")
 		swapFolder(tool)
 		c.swapAll(c.ours)
-		c.requireAll(want)
+		require.Equal(t, asRestored(want), c.restoredDump(0))
 	}
 }

@@ -77,7 +77,10 @@ func TestPowerCutInConversion(t *testing.T) {
 			c.startEtcd()
 			c.writeRandomly(0, 1, 30)
 			want := c.dump(0)
+			dump := c.dump
 			if name == "restored" {
+				want = asRestored(want)
+				dump = c.restoredDump
 				file := c.save(0)
 				c.killAll()
 				for i := range size {
@@ -96,7 +99,7 @@ func TestPowerCutInConversion(t *testing.T) {
 				}
 				c.swapAll(c.ours)
 				for i := range size {
-					require.Equal(c.t, want, slices.DeleteFunc(c.dump(i), isNewID))
+					require.Equal(c.t, want, slices.DeleteFunc(dump(i), isNewID))
 				}
 			})
 		})

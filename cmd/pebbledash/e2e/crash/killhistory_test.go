@@ -106,6 +106,7 @@ func newHistoryRun(t *testing.T, p phase, seed uint64) *historyRun {
 	h := &historyRun{phase: p, t: t, random: rand.New(rand.NewPCG(seed, 0)), signal: make(chan struct{}, 1)}
 	all := server.PrepareCluster(t, server.Config{Binary: target.Path, Args: append(server.LogArgs(target.Target, p.shortLogs), "--log-level=debug")}, p.members)
 	all[0].Config().OnLine = h.onLogLine
+	all[0].Config().Env = []string{"ETCD_HISTORY_MAX_BYTES=1GiB"} // Otherwise the limit of restartFlags would stay.
 	require.NoError(t, all.Start(t.Context()))
 	h.victim = all[0]
 	h.cfg = *all[0].Config()

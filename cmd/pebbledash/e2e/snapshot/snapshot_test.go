@@ -401,23 +401,23 @@ func TestLastMember(t *testing.T) {
 	run(t, b.etcdctl, "--endpoints="+three[2].client, "--command-timeout=60s", "snapshot", "save", dir("left.db"))
 	stop(t, members[2])
 
-	goesOn := func(m *server.Server) {
+	goesOn := func(m *server.Server) (revision int64) {
 		c := client(t, m.Endpoint(), "")
 		r, err := c.Get(t.Context(), "\x00", clientv3.WithFromKey())
 		require.NoError(t, err)
 		require.Len(t, r.Kvs, 200)
-		require.Equal(t, last, r.Header.Revision)
 		put, err := c.Put(t.Context(), "new", "1")
 		require.NoError(t, err)
-		require.Equal(t, last+1, put.Header.Revision)
+		require.Equal(t, r.Header.Revision+1, put.Header.Revision)
 		stop(t, m)
+		return r.Header.Revision
 	}
 	one := newMemberURLs(t, 1)
 	restore(t, b.pebbledash, dir("left.db"), dir("one"), one, 0)
-	goesOn(start(t, b.pebbledash, dir("one"), one, 0))
+	require.Equal(t, last, goesOn(start(t, b.pebbledash, dir("one"), one, 0)))
 	forced, err := launch(t.Context(), b.pebbledash, dir("three-2"), three, 2, "--force-new-cluster")
 	require.NoError(t, err)
-	goesOn(forced)
+	require.Greater(t, goesOn(forced), last, "the lost members may have had later writes")
 }
 
 // If etcd is started on a Pebbledash data directory by mistake, it must fail rather than create an empty cluster.
