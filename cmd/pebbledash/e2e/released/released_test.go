@@ -170,7 +170,7 @@ var (
 )
 
 // newDefaults holds the flag defaults that differ from those of earlier releases. The changelog gives the reasons.
-var newDefaults = map[string]string{"cors": "", "memtable-mib": "16"}
+var newDefaults = map[string]string{"bump-revision": "", "cors": "", "memtable-mib": "16"}
 
 // TestCommands checks that the current version still has all commands and flags of each release.
 func TestCommands(t *testing.T) { eachRelease(t, testCommands) }

@@ -137,6 +137,7 @@ func (s sample) overJSON(t *testing.T, url, token string) (string, bool) {
 func TestEndedTokenOpensNoService(t *testing.T) {
 	t.Parallel()
 	withEachKindOfToken(t, func(t *testing.T, m *member) {
+		t.Helper()
 		ctx := t.Context()
 		must := succeeds(t)
 		samples := m.samples(t)
@@ -189,6 +190,7 @@ func TestEndedTokenOpensNoService(t *testing.T) {
 func TestWatchEndsWithItsRight(t *testing.T) {
 	t.Parallel()
 	withEachKindOfToken(t, func(t *testing.T, m *member) {
+		t.Helper()
 		ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 		defer cancel()
 		must := succeeds(t)
