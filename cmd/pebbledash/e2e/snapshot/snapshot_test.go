@@ -127,7 +127,7 @@ func restore(t *testing.T, binary, file, dir string, urls []memberURLs, i int) {
 // keepRevisions returns the flags with which a program restores an exact copy. etcdutl and older releases need none.
 func keepRevisions(t *testing.T, binary string) []string {
 	t.Helper()
-	if binary != server.Program(t).Path {
+	if !strings.Contains(run(t, binary, "snapshot", "restore", "--help"), "--keep-revisions") {
 		return nil
 	}
 	return []string{"--keep-revisions"}
