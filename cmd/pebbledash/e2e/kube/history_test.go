@@ -123,7 +123,8 @@ func (c *cluster) testHistoryByKubeconfig(t *testing.T, changed, good string) {
 		out, err = c.runHistory(t, "", "changes", "-n", nsShop, "--from="+changed, as)
 		return err == nil
 	})
-	if !strings.Contains(out, "data.colour: red → green") || !strings.Contains(out, "deployments/shop/web") || strings.Contains(out, "secrets/") {
+	// The colour was changed in the namespace that was deleted. A right in the new one does not reach back to that.
+	if strings.Contains(out, "green") || !strings.Contains(out, "deployments/shop/web") || strings.Contains(out, "secrets/") {
 		t.Errorf("the viewer sees:\n%s", out)
 	}
 	for _, secret := range [][]string{
