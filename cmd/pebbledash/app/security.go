@@ -5,7 +5,6 @@ import (
 	"crypto/x509"
 	"fmt"
 	"log/slog"
-	"net"
 	"net/url"
 	"slices"
 	"time"
@@ -100,9 +99,7 @@ func isRestricted(users *auth.State, name string) bool {
 // openPeerPortFinding returns a finding if the configuration lets somebody who is no member use the peer port.
 func openPeerPortFinding(c *options.CompletedConfig, certs *certificates) (_ checkup.Finding, isOpen bool) {
 	needsNoCertificate := func(u url.URL) bool {
-		network, _ := options.Address(u)
-		isLocal := network == "unix" || u.Hostname() == "localhost" || net.ParseIP(u.Hostname()).IsLoopback()
-		return !isLocal && (!options.Secure(u) || c.PeerTLS.TrustedCAFile == "")
+		return !options.IsLocal(u) && (!options.Secure(u) || c.PeerTLS.TrustedCAFile == "")
 	}
 	f := checkup.Finding{Level: checkup.Warn, AdminOnly: true}
 	switch {

@@ -136,7 +136,7 @@ func (o *SecurityOptions) Validate() []error {
 // Peers are exempt: to move a cluster to TLS, all members get these flags before any has an https URL.
 func (o *SecurityOptions) checkEnforced(urls []url.URL) []error {
 	asksForCert := o.Client.TrustedCAFile != "" || o.Client.ClientCertAuth
-	i := slices.IndexFunc(urls, func(u url.URL) bool { return !isLocal(u) })
+	i := slices.IndexFunc(urls, func(u url.URL) bool { return !IsLocal(u) })
 	if !asksForCert || i < 0 || slices.ContainsFunc(urls, Secure) {
 		return nil
 	}

@@ -95,8 +95,8 @@ func SameAddress(u, other url.URL) bool {
 
 func isWildcard(u url.URL) bool { return net.ParseIP(u.Hostname()).IsUnspecified() }
 
-// isLocal reports whether only this machine can reach a listener.
-func isLocal(u url.URL) bool {
+// IsLocal reports whether only this machine can reach a listener.
+func IsLocal(u url.URL) bool {
 	return isUnix(u) || u.Hostname() == "localhost" || net.ParseIP(u.Hostname()).IsLoopback()
 }
 
