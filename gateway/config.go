@@ -99,8 +99,8 @@ type Config struct {
 	Purger Purger
 	// PermitRepair serves the Repairs service. It may be nil.
 	PermitRepair func(ctx context.Context, name string, isDryRun bool) (member.RepairPermit, error)
-	// Standby is set if the member is a mirror. See [Server.Destination].
-	Standby Standby
+	// Mirror is set if the member is a mirror. See [Server.Destination].
+	Mirror Mirror
 	// Authors, if set, returns the users who may have written the version v. The parameter prev is the version that the
 	// History service listed just before v. NB: prev may be nil, or belong to a different key.
 	Authors func(prev, v *historypb.Version) []*historypb.Author

@@ -56,7 +56,7 @@
 //	lease.go               the Lease service
 //	lease_keepalive.go     its stream of renewals
 //	history.go, search.go  the history and the search for HTTP handlers
-//	standby.go             what a mirror refuses, and the connection over which it writes to itself
+//	mirror.go              what a mirror refuses, and the connection over which it writes to itself
 //
 //	quota.go               space quotas, which raise the NOSPACE alarm
 //	quota_growth.go        the same quotas, for writes that come through other members

@@ -34,7 +34,7 @@ func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, erro
 		if requiresLeader(info.Header) && s.lacksLeader(m.stream) {
 			err = rpctypes.ErrGRPCNoLeader
 		} else {
-			err = standbyRefusal(s.cfg.Standby, info.FullMethodName)
+			err = mirrorRefusal(s.cfg.Mirror, info.FullMethodName)
 		}
 	}
 	if err != nil {

@@ -23,7 +23,7 @@ func TestBeginRefusesClusterInUse(t *testing.T) {
 	_, addr := serve(t, Config{}, store)
 	_, err := migrationpb.NewMigrationClient(dial(t, addr)).Begin(testContext(t), &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: 1}})
 	require.ErrorContains(t, err, "must be a new, unused cluster")
-	changes, _, err := store.Records(member.MirrorTable)
+	changes, _, err := store.Records(member.MigrationTable)
 	require.NoError(t, err)
 	require.Zero(t, changes)
 }
@@ -53,7 +53,7 @@ func TestMigrationFromItself(t *testing.T) {
 // calls.
 func TestMigrationCallTimesOut(t *testing.T) {
 	store := newFakeStore()
-	_, err := store.WriteRecords(t.Context(), member.MirrorTable, 0, []mvcc.RecordWrite{{Key: member.MirrorOn, Value: []byte("{}")}})
+	_, err := store.WriteRecords(t.Context(), member.MigrationTable, 0, []mvcc.RecordWrite{{Key: member.MigrationOn, Value: []byte("{}")}})
 	require.NoError(t, err)
 	_, addr := serve(t, Config{RequestTimeout: time.Millisecond}, stalledRecords{store})
 	_, err = migrationpb.NewMigrationClient(dial(t, addr)).Abort(testContext(t), &migrationpb.AbortRequest{})
@@ -136,8 +136,8 @@ func TestHistoryAfterAbort(t *testing.T) {
 			for _, base := range c.bases {
 				begin(1, base)
 			}
-			_, err := m.Do(ctx, &evaluate.Mirror{After: mvcc.FirstRevision, Revisions: []evaluate.MirrorRevision{{
-				Revision: c.copied, Changes: []evaluate.MirrorChange{{Key: []byte("k"), Create: 2, Version: 3}},
+			_, err := m.Do(ctx, &evaluate.Import{After: mvcc.FirstRevision, Revisions: []evaluate.ImportedRevision{{
+				Revision: c.copied, Changes: []evaluate.ImportedChange{{Key: []byte("k"), Create: 2, Version: 3}},
 			}}}, evaluate.TableVersion{})
 			require.NoError(t, err)
 			require.Equal(t, c.wantSince, abort())

@@ -34,10 +34,10 @@ func TestQuotaCountsWritesThroughOtherMembers(t *testing.T) {
 		}
 		want := alarm.Alarm{Kind: alarm.NoSpace, Member: fakeMember, Group: groupName}
 
-		_, err := store.WriteRecords(t.Context(), member.MirrorTable, 0, []mvcc.RecordWrite{{Key: member.MirrorOn, Value: []byte("{}")}})
+		_, err := store.WriteRecords(t.Context(), member.MigrationTable, 0, []mvcc.RecordWrite{{Key: member.MigrationOn, Value: []byte("{}")}})
 		require.NoError(t, err)
 		require.Empty(t, alarmsAt(2000), "a migration may exceed the quota")
-		_, err = store.WriteRecords(t.Context(), member.MirrorTable, 1, []mvcc.RecordWrite{{Key: member.MirrorOn}})
+		_, err = store.WriteRecords(t.Context(), member.MigrationTable, 1, []mvcc.RecordWrite{{Key: member.MigrationOn}})
 		require.NoError(t, err)
 
 		require.Empty(t, alarmsAt(999))

@@ -132,7 +132,7 @@ func New(cfg Config, store Store) *Server {
 	s.stalls = stall.NewMonitor(s.Log, s.Clock, s.metrics.stalledStreams)
 	s.grpc = s.newGRPCServer()
 	s.inner = grpc.NewServer(append(s.options(loopback.Credentials()), grpc.InTapHandle(s.tap), grpc.StaticStreamWindowSize(streamWindow))...)
-	if cfg.Standby != nil {
+	if cfg.Mirror != nil {
 		s.destination = s.newDestination()
 	}
 	s.registerServices()

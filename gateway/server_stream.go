@@ -55,7 +55,7 @@ func (s *Server) beginStream(ss grpc.ServerStream, method string) *serverStream 
 	if md, ok := metadata.FromIncomingContext(wrapped.ctx); ok && requiresLeader(md) {
 		s.leaderStreams.add(wrapped)
 	}
-	if s.cfg.Standby != nil && method == pb.Watch_Watch_FullMethodName {
+	if s.cfg.Mirror != nil && method == pb.Watch_Watch_FullMethodName {
 		s.addMirrorWatch(wrapped)
 	}
 	return wrapped

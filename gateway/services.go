@@ -39,8 +39,8 @@ func (s *Server) registerServices() {
 		Base: &s.Base, Store: s.store, Authors: s.cfg.Authors, StreamChunkBytes: s.cfg.StreamChunkBytes,
 		Running: make(chan struct{}, historysvc.MaxHistoryReads),
 	}
-	if s.cfg.Standby != nil {
-		s.history.AwaitSource = s.cfg.Standby.AwaitSource
+	if s.cfg.Mirror != nil {
+		s.history.AwaitSource = s.cfg.Mirror.AwaitSource
 	}
 	s.search = &searchsvc.Server{Base: &s.Base, Planes: s.cfg.Planes, Search: s.cfg.Search}
 	lease := &leaseServer{serviceBase: base, writer: s.writer, failures: s.metrics.keepAliveFailures}
@@ -64,7 +64,7 @@ func (s *Server) registerServices() {
 		lockpb.RegisterLockServer(g, &locksvc.LockServer{Clients: clients})
 		electionpb.RegisterElectionServer(g, &locksvc.ElectionServer{Clients: clients})
 		migrationpb.RegisterMigrationServer(g, migration)
-		migrationpb.RegisterStandbyServer(g, &migrationsvc.StandbyServer{Base: &s.Base, Standby: s.cfg.Standby})
+		migrationpb.RegisterStandbyServer(g, &migrationsvc.MirrorServer{Base: &s.Base, Mirror: s.cfg.Mirror})
 		backuppb.RegisterBackupServer(g, s.newBackupService())
 		historypb.RegisterHistoryServer(g, s.history)
 		historypb.RegisterControlPlanesServer(g, &planesvc.ControlPlanesServer{Base: &s.Base, Planes: s.cfg.Planes, Routes: s.cfg.Routes})
@@ -118,8 +118,8 @@ func (s *Server) newMaintenanceService() *maintenancesvc.Server {
 
 func (s *Server) newMigrationService() *migrationsvc.Server {
 	return &migrationsvc.Server{
-		Base: &s.Base, Store: s.store, RequestTimeout: s.cfg.RequestTimeout, Standby: s.cfg.Standby,
-		LowSpaceWarning: s.writer.lowSpaceWarning, Mirrors: make(chan struct{}, migrationsvc.MaxMirrors),
+		Base: &s.Base, Store: s.store, RequestTimeout: s.cfg.RequestTimeout, OwnMirror: s.cfg.Mirror,
+		LowSpaceWarning: s.writer.lowSpaceWarning, Imports: make(chan struct{}, migrationsvc.MaxImports),
 	}
 }
 

@@ -157,7 +157,7 @@ func (w *writer) do(ctx context.Context, op evaluate.Op, checked evaluate.TableV
 	}
 	defer reservation.Release()
 	res, err = w.store.Do(ctx, op, checked)
-	if errors.Is(err, evaluate.ErrMirroring) {
+	if errors.Is(err, evaluate.ErrMigrating) {
 		return res, migrationsvc.MigratingError(w.store)
 	}
 	return res, err

@@ -46,7 +46,7 @@ type sentBatch struct {
 
 // batch collects revisions and sends them to the destination.
 type batch struct {
-	m      *mirror
+	m      *migration
 	stream grpc.BidiStreamingClient[migrationpb.MirrorRequest, migrationpb.MirrorResponse]
 	// next is the request being built. size is its approximate size in bytes.
 	next *migrationpb.MirrorRequest
@@ -71,7 +71,7 @@ type batch struct {
 	ttls map[int64]int64
 }
 
-func (m *mirror) newBatch(ctx context.Context, head int64) (*batch, error) {
+func (m *migration) newBatch(ctx context.Context, head int64) (*batch, error) {
 	stream, err := m.dst.migration.Mirror(ctx)
 	if err != nil {
 		return nil, err

@@ -56,7 +56,7 @@ func (*countingStream) Recv() (*migrationpb.MirrorResponse, error) {
 func TestManyLeasesFitIntoMessages(t *testing.T) {
 	t.Parallel()
 	const count = 150_000
-	m := &mirror{
+	m := &migration{
 		source: &migrationpb.Source{},
 		src:    &cluster{lease: leaseRange{first: 1 << 61, count: count}},
 		dst:    &cluster{lease: leaseRange{first: 1 << 62, count: count}},
@@ -75,7 +75,7 @@ func TestBacklogIsNotInStep(t *testing.T) {
 	t.Parallel()
 	now := clock.NewManual(time.Unix(1, 0))
 	var reports []Progress
-	m := &mirror{
+	m := &migration{
 		cfg:    Config{Clock: now, Report: func(p Progress) { reports = append(reports, p) }},
 		source: &migrationpb.Source{}, src: &cluster{}, head: 1,
 	}
@@ -92,7 +92,7 @@ func TestBacklogIsNotInStep(t *testing.T) {
 		}, now.Now()))
 	}
 	now.Advance(time.Minute)
-	require.NoError(t, m.mirrorWatched())
+	require.NoError(t, m.copyWatched())
 	require.Equal(t, Progress{Phase: CatchUp, Revision: 1, SourceRevision: 3}, reports[0])
 }
 
@@ -116,14 +116,14 @@ func TestSlowBatchIsNotInStep(t *testing.T) {
 		spool, err := newSpool(t.TempDir())
 		require.NoError(t, err)
 		t.Cleanup(spool.close)
-		m := &mirror{cfg: Config{Clock: now}, source: &migrationpb.Source{}, spool: spool, head: 2}
+		m := &migration{cfg: Config{Clock: now}, source: &migrationpb.Source{}, spool: spool, head: 2}
 		m.batch = &batch{m: m, lastAdded: 1, lastAcked: 1, stream: &slowStream{wait: func() {
 			require.NoError(t, spool.put(&pb.WatchResponse{Header: &pb.ResponseHeader{Revision: 3}}, now.Now()))
 			now.Advance(delay)
 		}}}
 		m.batch.begin()
 		require.NoError(t, m.batch.startRevision(2))
-		require.NoError(t, m.mirrorWatched())
+		require.NoError(t, m.copyWatched())
 		require.EqualValues(t, 2, m.batch.lastAcked)
 		require.Equal(t, want, m.phase())
 	}
@@ -157,7 +157,7 @@ func TestTooLargeRevision(t *testing.T) {
 	t.Parallel()
 	for _, isClosed := range []bool{false, true} {
 		stream := &refusingStream{err: status.Error(codes.ResourceExhausted, "a batch exceeds the limit")}
-		b := &batch{m: &mirror{source: &migrationpb.Source{}}, stream: stream}
+		b := &batch{m: &migration{source: &migrationpb.Source{}}, stream: stream}
 		b.begin()
 		require.NoError(t, b.startRevision(2))
 		require.NoError(t, b.flush())
@@ -193,7 +193,7 @@ func TestSubRevisions(t *testing.T) {
 	spool, err := newSpool(t.TempDir())
 	require.NoError(t, err)
 	defer spool.close()
-	m := &mirror{cfg: Config{Clock: now, Report: func(Progress) {}}, source: &migrationpb.Source{}, src: &cluster{}, spool: spool}
+	m := &migration{cfg: Config{Clock: now, Report: func(Progress) {}}, source: &migrationpb.Source{}, src: &cluster{}, spool: spool}
 	m.batch = &batch{m: m, stream: stream, lastAdded: 2, lastAcked: 2}
 	m.batch.begin()
 	for i, revisions := range [][]int64{{2, 2, 3, 3}, {3, 4, 4}} {
@@ -203,7 +203,7 @@ func TestSubRevisions(t *testing.T) {
 		}
 		require.NoError(t, spool.put(r, now.Now()))
 	}
-	require.NoError(t, m.mirrorWatched())
+	require.NoError(t, m.copyWatched())
 	require.Equal(t, []int64{0, 1, 2, 0, 1}, stream.subs)
 }
 

@@ -48,7 +48,7 @@ func TestHungMember(t *testing.T) {
 			require.True(t, isTransient(retryOnTimeout(t.Context(), method, nil, nil, nil, hang)))
 			require.Equal(t, limit, time.Since(began))
 		}
-		m := mirror{src: &cluster{maintenance: hungMember{}}}
+		m := migration{src: &cluster{maintenance: hungMember{}}}
 		require.True(t, isTransient(m.fetch(t.Context(), path, nil)))
 	})
 }

@@ -18,7 +18,7 @@ const errCompactedDuringCompare = transientError("the source was compacted durin
 
 // compareKeys checks that both clusters have the same HashKV at the given revision. The clusters must have the same
 // compacted revision.
-func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, compacted int64, err error) {
+func (m *migration) compareKeys(ctx context.Context, revision int64) (hash uint32, compacted int64, err error) {
 	if err := m.followLeasesAndCompactions(ctx); err != nil {
 		return 0, 0, err
 	}
@@ -35,8 +35,8 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 	return got.Hash, max(got.CompactRevision, 0), nil
 }
 
-// hashBoth returns the destination's and the source's HashKV. It may run beside [mirror.follow].
-func (m *mirror) hashBoth(ctx context.Context, revision, compacted int64) (got, want *pb.HashKVResponse, err error) {
+// hashBoth returns the destination's and the source's HashKV. It may run beside [migration.follow].
+func (m *migration) hashBoth(ctx context.Context, revision, compacted int64) (got, want *pb.HashKVResponse, err error) {
 	group, hashCtx := errgroup.WithContext(ctx)
 	group.Go(func() (err error) {
 		if want, err = m.src.hash(hashCtx, revision, compacted); err != nil {
@@ -69,7 +69,7 @@ func (m *mirror) hashBoth(ctx context.Context, revision, compacted int64) (got, 
 func sameCompaction(a, b int64) bool { return max(a, 1) == max(b, 1) }
 
 // hashSnapshot downloads a snapshot of the source cluster, and computes HashKV from that file.
-func (m *mirror) hashSnapshot(ctx context.Context, revision, compacted int64) (uint32, error) {
+func (m *migration) hashSnapshot(ctx context.Context, revision, compacted int64) (uint32, error) {
 	return readSnapshot(ctx, m, func(file *snapshot.File) (uint32, error) {
 		now, _, err := file.Compacted()
 		if err != nil {
@@ -108,7 +108,7 @@ func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.Ha
 }
 
 // compareLeases checks that the destination has every lease of the source, and returns the source's lease count.
-func (m *mirror) compareLeases(ctx context.Context) (int, error) {
+func (m *migration) compareLeases(ctx context.Context) (int, error) {
 	// Ignore leases that only the destination has. They have just ended at the source, and will end at the
 	// destination too.
 	leases, err := m.src.leases(ctx)

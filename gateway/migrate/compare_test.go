@@ -39,7 +39,7 @@ func TestLeaseLookupsRunConcurrently(t *testing.T) {
 			<-answer
 			return id, nil
 		})
-		m := &mirror{source: &migrationpb.Source{}, src: c, dst: c}
+		m := &migration{source: &migrationpb.Source{}, src: c, dst: c}
 		m.batch = &batch{m: m, sentLeases: map[int64]bool{}}
 		m.batch.begin()
 		done := make(chan error, 1)
@@ -91,7 +91,7 @@ func TestCompareLeases(t *testing.T) {
 		"another TTL":         {with(60, nil), with(61, nil), ErrSourceWritten},
 		"failed lookup":       {with(0, errStreamTimeout), with(60, nil), errStreamTimeout},
 	} {
-		m := &mirror{src: c.src, dst: c.dst}
+		m := &migration{src: c.src, dst: c.dst}
 		_, err := m.compareLeases(t.Context())
 		require.ErrorIs(t, err, c.want, name)
 	}

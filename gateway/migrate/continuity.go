@@ -34,7 +34,7 @@ func versionOf(revision int64, value []byte) keyVersion {
 }
 
 // checkContinuity returns errRestored unless the source has had the destination's last changes.
-func (m *mirror) checkContinuity(ctx context.Context) error {
+func (m *migration) checkContinuity(ctx context.Context) error {
 	last := m.batch.lastAcked
 	compacted, err := m.src.compacted(ctx, m.compacted)
 	if err != nil {
@@ -54,7 +54,7 @@ func (m *mirror) checkContinuity(ctx context.Context) error {
 }
 
 // compareEvents reports whether both clusters have the same changes in a range of revisions.
-func (m *mirror) compareEvents(ctx context.Context, first, last int64) (bool, error) {
+func (m *migration) compareEvents(ctx context.Context, first, last int64) (bool, error) {
 	sum := func(c *cluster) (uint64, error) {
 		h := fnv.New64a()
 		err := m.eachEvent(ctx, c, &pb.WatchCreateRequest{StartRevision: first}, last, func(e *mvccpb.Event) error {
@@ -77,7 +77,7 @@ func (m *mirror) compareEvents(ctx context.Context, first, last int64) (bool, er
 }
 
 // compareHashes is like compareEvents for revisions that the source has compacted. It costs the source a scan of its data.
-func (m *mirror) compareHashes(ctx context.Context, revision int64) (bool, error) {
+func (m *migration) compareHashes(ctx context.Context, revision int64) (bool, error) {
 	if revision <= m.compacted && revision != m.head {
 		return false, errUnproven
 	}

@@ -20,7 +20,7 @@
 //
 // # Mirrors
 //
-// A [Standby] runs steps 1 to 3 inside the destination's process, for "pebbledash mirror". It also copies the users, and
+// A [Mirror] runs steps 1 to 3 inside the destination's process, for "pebbledash mirror". It also copies the users, and
 // no error ends it. Its invariants:
 //
 //  1. It writes nothing at the source. Errors make it wait longer.
@@ -39,7 +39,7 @@
 //
 // # Files
 //
-//	mirror.go       Run and Config; the mirror, and how it begins or resumes a migration
+//	migration.go    Run and Config; how a migration begins or resumes
 //	retry.go        one attempt, the loop of attempts, and which errors are transient
 //	follow.go       the main loop, which mirrors watched changes, leases and compactions
 //	progress.go     phases and progress reports
@@ -57,14 +57,14 @@
 //	routes.go       the check that the destination's raft groups fit the source's keys
 //	space.go        the check for free space at the destination
 //
-//	standby.go          Standby: its start and its end
-//	standby_dir.go      a mirror's data directory, the file MIRROR, and earlier copies
-//	standby_source.go   the rounds of attempts; the source's users and members
-//	standby_pacer.go    the limits on snapshots and on the use of the disk
-//	standby_status.go   position, lag and errors
-//	standby_metrics.go  the same as metrics
-//	standby_compare.go  comparisons with the source
-//	standby_promote.go  the promotion, and the check that the source is gone
+//	mirror.go          Mirror: its start and its end
+//	mirror_dir.go      a mirror's data directory, the file MIRROR, and earlier copies
+//	mirror_source.go   the rounds of attempts; the source's users and members
+//	mirror_pacer.go    the limits on snapshots and on the use of the disk
+//	mirror_status.go   position, lag and errors
+//	mirror_metrics.go  the same as metrics
+//	mirror_compare.go  comparisons with the source
+//	mirror_promote.go  the promotion, and the check that the source is gone
 //
 // In the destination, package migrationsvc accepts or refuses each batch, and storage/evaluate evaluates it as a
 // Mirror request.

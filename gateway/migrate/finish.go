@@ -50,7 +50,7 @@ func Finish(ctx context.Context, cfg Config, force bool) (done FinishResult, err
 		return done, notRunningError(ctx, cfg, st)
 	}
 	guard := &writeGuard{force: force}
-	err = withRetries(ctx, cfg, func(ctx context.Context, m *mirror) error {
+	err = withRetries(ctx, cfg, func(ctx context.Context, m *migration) error {
 		done, err = m.finish(ctx, guard)
 		return err
 	})
@@ -59,7 +59,7 @@ func Finish(ctx context.Context, cfg Config, force bool) (done FinishResult, err
 		return done, err
 	}
 	// A client may have written to the source since the last check.
-	err = checkSource(ctx, cfg, done.Revision, func(ctx context.Context, m *mirror) (err error) {
+	err = checkSource(ctx, cfg, done.Revision, func(ctx context.Context, m *migration) (err error) {
 		if done.LostRevisions, err = m.countLost(ctx, done.Revision); err != nil {
 			return err
 		}
@@ -76,7 +76,7 @@ func notRunningError(ctx context.Context, cfg Config, st *migrationpb.StatusResp
 	if st.FinishedRevision == 0 {
 		return reason
 	}
-	err := checkSource(ctx, cfg, st.FinishedRevision, func(ctx context.Context, m *mirror) error {
+	err := checkSource(ctx, cfg, st.FinishedRevision, func(ctx context.Context, m *migration) error {
 		err := m.checkNotFinished(ctx, st)
 		if errors.Is(err, ErrFinished) {
 			reason, err = err, nil
@@ -88,7 +88,7 @@ func notRunningError(ctx context.Context, cfg Config, st *migrationpb.StatusResp
 
 // checkSource runs the callback against the source's members in turn, until one call succeeds. It tries each member
 // only once, because the source may have been shut down permanently.
-func checkSource(ctx context.Context, cfg Config, revision int64, check func(context.Context, *mirror) error) (failed error) {
+func checkSource(ctx context.Context, cfg Config, revision int64, check func(context.Context, *migration) error) (failed error) {
 	for n := range cfg.From.URLs {
 		m, ctx, err := openSource(ctx, cfg, n)
 		if err == nil {
@@ -103,7 +103,7 @@ func checkSource(ctx context.Context, cfg Config, revision int64, check func(con
 	return failed
 }
 
-func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done FinishResult, err error) {
+func (m *migration) finish(ctx context.Context, guard *writeGuard) (done FinishResult, err error) {
 	if err := noSpaceError(m.spaceWarning); err != nil {
 		return done, err
 	}
@@ -149,7 +149,7 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done FinishResu
 
 // catchUp mirrors the changes up to a revision, and then mirrors the leases. If refreshTTLs is set, it also copies the
 // TTLs of leases that the destination already has.
-func (m *mirror) catchUp(ctx context.Context, revision int64, refreshTTLs bool) error {
+func (m *migration) catchUp(ctx context.Context, revision int64, refreshTTLs bool) error {
 	m.head = revision
 	if err := m.follow(ctx, revision); err != nil {
 		return err
@@ -161,7 +161,7 @@ func (m *mirror) catchUp(ctx context.Context, revision int64, refreshTTLs bool) 
 }
 
 // end finishes the migration at the destination's current revision, and returns that revision.
-func (m *mirror) end(ctx context.Context, guard *writeGuard, users []*migrationpb.Row) (int64, error) {
+func (m *migration) end(ctx context.Context, guard *writeGuard, users []*migrationpb.Row) (int64, error) {
 	// The Finish request must carry the destination's current revision. A concurrent [Run] can advance that revision,
 	// so retry on a mismatch.
 	for revision := m.batch.lastAcked; ; {

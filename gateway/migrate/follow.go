@@ -22,16 +22,16 @@ const (
 )
 
 // follow mirrors the watched changes until the destination reaches the given revision. Pass 0 to follow indefinitely.
-func (m *mirror) follow(ctx context.Context, until int64) error {
+func (m *migration) follow(ctx context.Context, until int64) error {
 	ticker := m.cfg.Clock.NewTicker(pollInterval)
 	defer ticker.Stop()
 	var pollWanted <-chan struct{}
-	if m.cfg.standby != nil {
-		pollWanted = m.cfg.standby.pollWanted
+	if m.cfg.mirror != nil {
+		pollWanted = m.cfg.mirror.pollWanted
 	}
 	for ticks := 0; ; {
 		began := m.cfg.Clock.Now()
-		err := m.mirrorWatched()
+		err := m.copyWatched()
 		if err != nil {
 			return err
 		}
@@ -54,15 +54,15 @@ func (m *mirror) follow(ctx context.Context, until int64) error {
 			return ctx.Err()
 		}
 		if err != nil {
-			_ = m.mirrorWatched() // The source may be gone for good, so store its last changes.
+			_ = m.copyWatched() // The source may be gone for good, so store its last changes.
 			return err
 		}
 	}
 }
 
 // linger makes a mirror wait until batchInterval has passed since the given time.
-func (m *mirror) linger(ctx context.Context, since time.Time) {
-	if m.cfg.standby != nil {
+func (m *migration) linger(ctx context.Context, since time.Time) {
+	if m.cfg.mirror != nil {
 		_ = sleep(ctx, m.cfg.Clock, batchInterval-m.cfg.Clock.Since(since)) // The next call notices if ctx has ended.
 	}
 }
@@ -74,7 +74,7 @@ const errOtherSource = transientError("the source has gone back, or is another c
 const errSilentWatch = transientError("the source's watch has stopped")
 
 // poll asks the source for its revision, and checks that the watch keeps up.
-func (m *mirror) poll(ctx context.Context) error {
+func (m *migration) poll(ctx context.Context) error {
 	now := m.cfg.Clock.Now()
 	if m.batch.lastAcked >= m.head || m.lastProgress.IsZero() || m.spool.hasArrivalAfter(m.lastProgress) {
 		m.lastProgress = now
@@ -91,7 +91,7 @@ func (m *mirror) poll(ctx context.Context) error {
 	if m.head = head.Revision; m.head == m.batch.lastAcked {
 		m.lag = 0 // Otherwise the delay of the last change would stand for as long as the source is idle.
 	}
-	m.cfg.standby.sawHead(now, m.head)
+	m.cfg.mirror.sawHead(now, m.head)
 	if m.src.runsPebbledash && m.head > m.batch.lastAcked {
 		// Pebbledash may skip revision numbers, so m.head may have no event. In that case only a progress
 		// notification shows that the watch has reached m.head.
@@ -104,8 +104,8 @@ func (m *mirror) poll(ctx context.Context) error {
 // (etcd issues 17529 and 18089).
 const errSkipped = transientError("the source's watch has skipped revisions")
 
-// mirrorWatched sends the source's queued watch events to the destination.
-func (m *mirror) mirrorWatched() error {
+// copyWatched sends the source's queued watch events to the destination.
+func (m *migration) copyWatched() error {
 	for {
 		r, arrival, err := m.spool.take()
 		if err != nil && !m.spool.hasEndedWith(err) {
@@ -143,14 +143,14 @@ func (m *mirror) mirrorWatched() error {
 // refreshHeadIfOld keeps m.head, the source's latest revision, up to date for the progress display. Normally a poll
 // updates m.head, but no polls run while the migration works through a backlog. So if queuedAt is more than
 // pollInterval in the past, refreshHeadIfOld takes the revision from the newest response in the spool.
-func (m *mirror) refreshHeadIfOld(queuedAt time.Time) {
+func (m *migration) refreshHeadIfOld(queuedAt time.Time) {
 	if m.cfg.Clock.Since(queuedAt) > pollInterval {
 		m.head = max(m.head, m.spool.newestRevision())
 	}
 }
 
 // followLeasesAndCompactions mirrors leases and compactions, which produce no watch events.
-func (m *mirror) followLeasesAndCompactions(ctx context.Context) error {
+func (m *migration) followLeasesAndCompactions(ctx context.Context) error {
 	st, err := m.dst.migration.Status(ctx, &migrationpb.StatusRequest{})
 	if err != nil {
 		return fmt.Errorf("destination: %w", err)
@@ -178,7 +178,7 @@ func (m *mirror) followLeasesAndCompactions(ctx context.Context) error {
 
 // forwardCompaction queues the source's latest compaction for the destination. It does nothing until all changes up to
 // the compacted revision are queued.
-func (m *mirror) forwardCompaction() {
+func (m *migration) forwardCompaction() {
 	if m.compacted > m.sentCompacted && m.compacted <= m.batch.lastAdded {
 		m.batch.next.CompactRevision = m.compacted
 		m.sentCompacted = m.compacted
@@ -187,7 +187,7 @@ func (m *mirror) forwardCompaction() {
 
 // followLeases grants and revokes leases at the destination to match the source. If refreshTTLs is set, it also copies
 // the TTLs of leases that both clusters have.
-func (m *mirror) followLeases(ctx context.Context, refreshTTLs bool) error {
+func (m *migration) followLeases(ctx context.Context, refreshTTLs bool) error {
 	dstLeases, err := m.dst.leases(ctx)
 	if err != nil {
 		return fmt.Errorf("destination: %w", err)

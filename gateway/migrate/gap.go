@@ -42,7 +42,7 @@ type gap struct {
 // findGap returns the range of revisions that the source compacted before the destination received them. The range may
 // be empty. The result also lists the keys that the destination must delete, because the source's snapshot no longer
 // has them. It returns errRestored if the snapshot does not continue the destination's data. It changes nothing.
-func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int64) (*gap, error) {
+func (m *migration) findGap(ctx context.Context, file *snapshot.File, compacted int64) (*gap, error) {
 	before, err := m.dst.head(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("destination: %w", err)

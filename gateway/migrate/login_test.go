@@ -134,7 +134,7 @@ func TestExpiredToken(t *testing.T) {
 	})
 	t.Run("snapshot", func(t *testing.T) {
 		_, c := startTokenMember(t, invalid, nil)
-		m := mirror{src: c}
+		m := migration{src: c}
 		require.NoError(t, m.fetch(t.Context(), filepath.Join(t.TempDir(), "snapshot"), nil))
 	})
 	t.Run("the password has changed", func(t *testing.T) {

@@ -4,257 +4,215 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
+	"net"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
-
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 	"github.com/pebbledash/pebbledash/pkg/clock"
-	"github.com/pebbledash/pebbledash/storage/member"
-	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Config configures a migration.
-type Config struct {
-	From, To Endpoint
-	// WorkDir is the directory for the source's snapshot, and for the file that queues the watched changes.
-	WorkDir string
-	Clock   clock.Clock
-	// Report is called often with the migration's progress.
-	Report func(Progress)
-	// OnRetry receives each error that causes a retry.
-	OnRetry func(error)
-
-	// standby is nil unless a [Standby] runs the migration.
-	standby *Standby
+// MirrorConfig configures a [Mirror].
+type MirrorConfig struct {
+	// From is the source. An earlier copy needs none.
+	From Endpoint
+	// DataDir is the member's --data-dir.
+	DataDir string
+	// NeedsCert is set if the member asks its clients for certificates. See [DirInfo].
+	NeedsCert bool
+	// SnapshotRate limits the bytes a second at which a snapshot is fetched and replayed. 0 means no limit.
+	SnapshotRate int64
+	// CompareEvery is the time between two comparisons with the source. 0 means only on request.
+	CompareEvery time.Duration
+	Clock        clock.Clock
+	Logger       *slog.Logger
 }
 
-// mirror holds the state of one migration attempt, including its connections to both clusters.
-type mirror struct {
-	cfg      Config
-	src, dst *cluster
-	source   *migrationpb.Source
-	watch    pb.Watch_WatchClient
-	spool    *spool
-	batch    *batch
-	workers  sync.WaitGroup
-	cancel   context.CancelFunc
-
-	// spaceWarning holds a warning if the destination is low on space, and is "" otherwise.
-	spaceWarning string
-	// The source's current revision and its compacted revision, as last seen.
-	head, compacted int64
-	// sentCompacted is the last compacted revision sent to the destination.
-	sentCompacted int64
-	lag           time.Duration
-	// lastProgress is the last poll at which the destination was in step, or the watch had sent something.
-	lastProgress time.Time
-	// needsSnapshot is set if this attempt must catch up from a snapshot of the source. See callsForSnapshot.
-	needsSnapshot bool
-	// quietIndex is the source's raft index at which a mirror has last found its users equal.
-	quietIndex uint64
-	// isWorkDirLocked is set while prepare holds the lock of the work directory.
-	isWorkDirLocked bool
-	// isResuming is set if an earlier attempt has begun the migration.
-	isResuming bool
+// Destination is the member in whose process a [Mirror] runs. *gateway.Destination implements it.
+type Destination interface {
+	Dial(ctx context.Context) (net.Conn, error)
+	Reserve(ctx context.Context) (isPromoted bool, err error)
+	ReplaceUsers(ctx context.Context, rows []*migrationpb.Row) error
+	EndWatches()
+	Promote(ctx context.Context, revision int64) error
 }
 
-// Run mirrors the source until ctx ends or a permanent error occurs.
-func Run(ctx context.Context, cfg Config) error {
-	return withRetries(ctx, cfg, func(ctx context.Context, m *mirror) error { return m.follow(ctx, 0) })
+// RevisionTimeFunc returns when the member has stored a revision, or the zero time.
+type RevisionTimeFunc func(ctx context.Context, revision int64) (time.Time, error)
+
+// ErrRestart means that the member must be closed, and the process must start anew. [OpenMirror] and [Mirror.Start] then
+// set the copy aside, or promote it.
+var ErrRestart = errors.New("the mirror must restart")
+
+// A Mirror makes a member a mirror: it runs a migration into the member that outlasts all errors, until it is promoted.
+type Mirror struct {
+	cfg MirrorConfig
+	dir *mirrorDir
+	// startedAt stands in for the time at which the mirror was last in step, if it never was.
+	startedAt time.Time
+
+	// Start sets these fields.
+	dst          Destination
+	to           Endpoint
+	revisionTime RevisionTimeFunc
+
+	isIncomplete, isPromoted atomic.Bool
+	// stopping is closed to end Run.
+	stopping chan struct{}
+	stopOnce sync.Once
+	// pollWanted asks for an early poll of the source. Its capacity is 1.
+	pollWanted chan struct{}
+	// comparing is a semaphore for one comparison.
+	comparing chan struct{}
+	// downloading is a semaphore for one download of a snapshot. It guards nextDownload.
+	downloading chan struct{}
+	// nextDownload is the earliest start of the next download.
+	nextDownload time.Time
+
+	failures, snapshots atomic.Int64
+	// lastReadID numbers the files of [readSnapshot].
+	lastReadID atomic.Int64
+
+	// mu guards the fields below. No other lock is taken while it is held.
+	mu       sync.Mutex
+	position position
+	// reached is closed and replaced when the mirror reaches a goal, and when an attempt ends.
+	reached chan struct{}
+	// logged holds the kinds of errors that were logged since the mirror last worked.
+	logged map[string]bool
 }
 
-// prepare brings the destination to the source's current revision.
-func (m *mirror) prepare(ctx context.Context) error {
-	unlock, err := m.lockWorkDir()
-	if err != nil {
-		return err
-	}
-	m.isWorkDirLocked = true
-	defer func() {
-		m.isWorkDirLocked = false
-		unlock()
-	}()
-	if err := m.begin(ctx); err != nil {
-		return err
-	}
-	m.spaceWarning = checkSpace(ctx, m.cfg.To)
-	if err := m.cfg.standby.beginFollowing(ctx, m); err != nil {
-		return err
-	}
-	// The source may have advanced during a long copy.
-	if err := m.poll(ctx); err != nil {
-		_ = m.mirrorWatched() // The source may be gone for good, so store its last changes.
-		return err
-	}
-	return m.follow(ctx, m.head)
-}
-
-// openSource connects to the source cluster. The result has no connection to the destination yet.
-func openSource(ctx context.Context, cfg Config, n int) (*mirror, context.Context, error) {
-	m := &mirror{cfg: cfg}
-	ctx, m.cancel = context.WithCancel(ctx)
-	if err := m.connectSource(ctx, n); err != nil {
-		m.close()
-		return nil, nil, fmt.Errorf("source: %w", err)
-	}
-	return m, ctx, nil
-}
-
-func (m *mirror) connectSource(ctx context.Context, n int) (err error) {
-	if m.src, err = connect(ctx, m.cfg.From, n); err != nil {
-		return err
-	}
-	if m.cfg.standby != nil {
-		if err := m.src.checkSupported(ctx); err != nil {
-			return err
+// OpenMirror locks the data directory, and makes it a mirror's if it is new. Call it before the member is opened, and
+// call Close after the member is closed.
+func OpenMirror(cfg MirrorConfig) (*Mirror, error) {
+	for _, u := range cfg.From.URLs {
+		if strings.Contains(u, "@") {
+			return nil, errors.New("a URL in --from names a user; use --from-user instead") // The URL may hold a password.
+		}
+		if _, err := parseURL(u); err != nil {
+			return nil, err
 		}
 	}
-	head, err := m.src.head(ctx)
+	dir, err := openMirrorDir(cfg)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	m.head = head.Revision
-	m.source = &migrationpb.Source{ClusterId: head.ClusterId, Name: m.cfg.From.URLs[0]}
-	m.src.runsPebbledash, err = m.src.isPebbledash(ctx)
-	return err
+	s := &Mirror{
+		cfg: cfg, dir: dir, startedAt: cfg.Clock.Now(), logged: map[string]bool{},
+		stopping: make(chan struct{}), comparing: make(chan struct{}, 1), downloading: make(chan struct{}, 1),
+		pollWanted: make(chan struct{}, 1), reached: make(chan struct{}),
+	}
+	saved := dir.notes()
+	s.position = position{inStepAt: saved.InStepAt, sourceRevision: saved.SourceRevision, problem: saved.EndReason}
+	s.isIncomplete.Store(true)
+	s.isPromoted.Store(saved.IsPromoted)
+	return s, nil
 }
 
-func (m *mirror) close() {
-	m.cancel()
-	m.workers.Wait()
-	for _, c := range []*cluster{m.src, m.dst} {
-		if c != nil {
-			c.close()
-		}
-	}
-	if m.spool != nil {
-		m.spool.close()
-	}
-}
+// Close unlocks the data directory.
+func (s *Mirror) Close() error { return s.dir.close() }
 
-// begin starts or resumes a migration. On success, a watch on the source delivers every revision that the destination
-// lacks.
-func (m *mirror) begin(ctx context.Context) error {
-	st, err := m.dst.migration.Status(ctx, &migrationpb.StatusRequest{})
-	if err != nil {
-		return fmt.Errorf("destination: %w", err)
-	}
-	if err := m.checkNotFinished(ctx, st); err != nil {
-		return err
-	}
-	if s := m.cfg.standby; s != nil {
-		if known := st.Source.GetClusterId(); known != 0 && known != m.source.ClusterId {
-			return fmt.Errorf("the source was cluster %s, and is now %s: %w", member.FormatID(known), member.FormatID(m.source.ClusterId), errOtherCluster)
-		}
-		// This member may be gone before the copy is done.
-		if err := s.learnMembers(ctx, m); err != nil {
-			return fmt.Errorf("source: %w", err)
-		}
-	} else if st.GetHeader().GetClusterId() == m.source.ClusterId {
-		return errors.New("the source and the destination have the same cluster ID; if they are different clusters, " +
-			"create the destination with another --initial-cluster-token")
-	}
-	if m.isResuming = st.On && st.Source.GetClusterId() == m.source.ClusterId; m.isResuming {
-		err = m.resume(ctx, st)
-	} else {
-		err = m.copyNewSnapshot(ctx)
-	}
-	if err != nil && !needsFreshStart(err) {
-		return err // The next attempt can continue with the downloaded snapshot.
-	}
-	// Even if this run fetched no snapshot, a killed run may have left one behind.
-	return errors.Join(err, removeSnapshot(m.snapshotPath()))
-}
+// IsIncomplete reports whether the member's keys may be in a state that the source has never had.
+func (s *Mirror) IsIncomplete() bool { return s.isIncomplete.Load() }
 
-// needsFreshStart reports whether err rules out continuing with the same snapshot of the source. This is so if the
-// changes of one revision do not fit into a batch, if the source was restored, or if the destination refuses the
-// migration.
-func needsFreshStart(err error) bool {
-	return errors.Is(err, errTooLarge) || errors.Is(err, errRestored) || errors.Is(err, errRoutesMiss) ||
-		status.Code(err) == codes.FailedPrecondition
-}
+// IsPromoted reports whether the member has become a store of its own.
+func (s *Mirror) IsPromoted() bool { return s.isPromoted.Load() }
 
-// errRestored means that the source has lost changes that were already copied to the destination.
-var errRestored = errors.New("the source cluster was restored or replaced")
-
-// errOtherCluster is the errRestored of a source that has another cluster ID.
-var errOtherCluster = fmt.Errorf("%w", errRestored)
-
-// resume continues an earlier migration from the destination's status.
-func (m *mirror) resume(ctx context.Context, st *migrationpb.StatusResponse) error {
-	dstRevision := st.GetHeader().GetRevision()
-	head, err := m.src.head(ctx)
-	if err == nil {
-		m.compacted, err = m.src.compacted(ctx, 0)
-	}
-	if err != nil {
-		return fmt.Errorf("source: %w", err)
-	}
-	if m.head = head.Revision; m.head < dstRevision {
-		return fmt.Errorf("the source is at revision %d, behind the destination at %d: %w", m.head, dstRevision, errRestored)
-	}
-	if seen := max(st.CompactRevision, st.Base, st.GapEnd); max(m.compacted, mvcc.FirstRevision) < seen {
-		return fmt.Errorf("the source had compacted revision %d, and now has not: %w", seen, errRestored)
-	}
-	// Avoid a download if a saved snapshot or a watch can supply the missing revisions.
-	if file, last := m.openSavedSnapshot(ctx, dstRevision); file != nil {
-		// The source must still have all later changes.
-		if last >= m.compacted && last <= m.head && m.watchFrom(ctx, last+1) == nil {
-			if err := m.copySnapshot(ctx, file); err != nil {
-				return err
-			}
-			return m.checkContinuity(ctx)
-		}
-		_ = file.Close()
-	}
-	if m.needsSnapshot || dstRevision == mvcc.FirstRevision || dstRevision < m.compacted {
-		return m.copyNewSnapshot(ctx)
-	}
-	if err := m.watchFrom(ctx, dstRevision+1); err != nil {
-		return fmt.Errorf("source: %w", err)
-	}
-	if err := m.beginBatches(ctx, st.Base); err != nil {
-		return err
-	}
-	return m.checkContinuity(ctx)
-}
-
-// beginBatches opens the stream that sends changes to the destination. The stream continues from the
-// destination's current revision.
-func (m *mirror) beginBatches(ctx context.Context, base int64) error {
-	st, err := m.dst.migration.Begin(ctx, &migrationpb.BeginRequest{Source: m.source, Base: base})
-	if err != nil {
-		return fmt.Errorf("destination: %w", err)
-	}
-	m.sentCompacted = st.CompactRevision
-	m.batch, err = m.newBatch(ctx, st.GetHeader().GetRevision())
-	return err
-}
-
-var errAborted = errors.New("the migration was aborted; the destination now accepts writes from clients")
-
-// ErrFinished means that the migration is already finished.
-var ErrFinished = errors.New("the migration already finished")
-
-// checkNotFinished returns ErrFinished if the migration from this source is finished. The error also reports any later
-// writes to the source, which the destination lacks.
-func (m *mirror) checkNotFinished(ctx context.Context, st *migrationpb.StatusResponse) error {
-	if st.On || st.FinishedRevision == 0 || st.Source.GetClusterId() != m.source.ClusterId {
+// Start makes the member refuse writes, or completes its promotion. Call it when the member is ready, and before it
+// serves clients.
+func (s *Mirror) Start(ctx context.Context, dst Destination, revisionTime RevisionTimeFunc) error {
+	s.dst = dst
+	s.to = Endpoint{URLs: []string{"http://mirror"}, dial: dst.Dial}
+	s.revisionTime = revisionTime
+	if s.IsPromoted() {
 		return nil
 	}
-	// Check for writes that reached the source after the migration ended. "migrate finish" normally reports them, but
-	// it may have been killed first.
-	switch lostRevisions, err := m.countLost(ctx, st.FinishedRevision); {
-	case err != nil:
-		return fmt.Errorf("source: %w", err)
-	case lostRevisions > 0:
-		return fmt.Errorf("%w, but clients wrote to the source after revision %d; "+
-			"the destination is missing %d revision(s)",
-			ErrFinished, st.FinishedRevision, lostRevisions)
+	if err := s.start(ctx); err != nil {
+		return fmt.Errorf("cannot start the mirror in %s: %w", s.cfg.DataDir, err)
 	}
-	return fmt.Errorf("%w (final revision: %d); there is nothing left to mirror", ErrFinished, st.FinishedRevision)
+	return nil
+}
+
+func (s *Mirror) start(ctx context.Context) error {
+	isPromoted, err := s.dst.Reserve(ctx)
+	if err == nil && !isPromoted && s.dir.notes().PromoteTo > 0 {
+		isPromoted, err = s.completePromotion(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	if isPromoted {
+		s.Finished()
+		return s.dir.clearWorkDir("")
+	}
+	st, err := s.readDestination(ctx)
+	if err != nil {
+		return err
+	}
+	s.isIncomplete.Store(!isComplete(st))
+	return s.dir.clearWorkDir(snapshotName(st.GetSource().GetClusterId()))
+}
+
+// isComplete reports whether the destination's keys are those that the source had at its revision.
+func isComplete(st *migrationpb.StatusResponse) bool {
+	return st.GetSource().GetClusterId() != 0 && st.GetHeader().GetRevision() >= max(st.Base, st.GapEnd)
+}
+
+// Finished makes Run return, because the migration has ended, and the member takes writes.
+func (s *Mirror) Finished() {
+	s.isPromoted.Store(true)
+	// After a failure the next start learns the same from the member.
+	s.note(func(n *mirrorNotes) { n.IsPromoted = true })
+	s.stop()
+}
+
+func (s *Mirror) stop() { s.stopOnce.Do(func() { close(s.stopping) }) }
+
+// note changes what the mirror keeps across restarts, if it can do without.
+func (s *Mirror) note(change func(*mirrorNotes)) {
+	if err := s.dir.update(change); err != nil {
+		s.logOnce("cannot save the mirror's notes", err)
+	}
+}
+
+// Run follows the source until ctx ends, or the member is promoted. It returns ErrRestart, or an error if the first
+// source cannot be mirrored.
+//
+// REQUIRES: Start has succeeded.
+func (s *Mirror) Run(ctx context.Context) (err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	var workers sync.WaitGroup
+	defer workers.Wait()
+	defer cancel()
+	workers.Go(func() {
+		select {
+		case <-s.stopping:
+			cancel()
+		case <-ctx.Done():
+		}
+	})
+	switch {
+	case s.IsPromoted():
+		s.cfg.Logger.Info("this mirror was promoted, and runs as a member")
+		return nil
+	case s.dir.notes().IsEarlier:
+		s.cfg.Logger.Info("serving an earlier copy, which follows no source")
+		<-ctx.Done()
+	default:
+		if s.cfg.CompareEvery > 0 {
+			workers.Go(func() { s.compareRegularly(ctx) })
+		}
+		err = s.followSource(ctx)
+		s.notePosition()
+	}
+	switch {
+	case s.IsPromoted():
+		return s.dir.clearWorkDir("")
+	case s.dir.notes().PromoteTo > 0:
+		return ErrRestart
+	}
+	return err
 }

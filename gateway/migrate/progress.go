@@ -31,13 +31,13 @@ type Progress struct {
 	SpaceWarning string
 }
 
-func (m *mirror) phase() Phase {
+func (m *migration) phase() Phase {
 	if m.batch.lastAcked >= m.head {
 		return InStep
 	}
 	return CatchUp
 }
 
-func (m *mirror) report(phase Phase) {
+func (m *migration) report(phase Phase) {
 	m.cfg.Report(Progress{Phase: phase, Revision: m.batch.lastAcked, SourceRevision: m.head, Lag: m.lag, SpaceWarning: m.spaceWarning})
 }

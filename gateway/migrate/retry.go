@@ -22,9 +22,9 @@ import (
 // retryInterval is the pause after a failed attempt.
 const retryInterval = time.Second
 
-// withRetries calls fn with a mirror that has caught up with the source. After a transient error it retries with a new
+// withRetries calls fn with a migration that has caught up with the source. After a transient error it retries with a new
 // mirror.
-func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *mirror) error) error {
+func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *migration) error) error {
 	var err error
 	learnerRefusals := 0 // in a row
 	for n := 0; ; n++ {
@@ -99,7 +99,7 @@ func isTransient(err error) bool {
 // number of destination URLs. Successive attempts cover every combination of source and destination.
 func destinationOf(n, sources int) int { return n%sources + n/sources }
 
-func attempt(ctx context.Context, cfg Config, n int, needsSnapshot bool, fn func(context.Context, *mirror) error) (err error) {
+func attempt(ctx context.Context, cfg Config, n int, needsSnapshot bool, fn func(context.Context, *migration) error) (err error) {
 	m, ctx, err := openSource(ctx, cfg, n)
 	if err != nil {
 		return err
@@ -116,7 +116,7 @@ func attempt(ctx context.Context, cfg Config, n int, needsSnapshot bool, fn func
 	if err = m.prepare(ctx); err == nil {
 		err = fn(ctx, m)
 	}
-	if errors.Is(err, errRestored) && cfg.standby == nil {
+	if errors.Is(err, errRestored) && cfg.mirror == nil {
 		return fmt.Errorf("%w; empty the destination and start over", err)
 	}
 	if status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "larger than max") {

@@ -33,8 +33,8 @@ var errRoutesMiss = errors.New("the destination's raft groups would stay empty")
 
 // checkRoutes refuses to begin a migration if the destination's raft groups miss all control planes in the snapshot.
 // The groups cannot be changed afterwards. A mirror goes on, and its member warns.
-func (m *mirror) checkRoutes(ctx context.Context, file *snapshot.File) error {
-	if m.isResuming || m.cfg.standby != nil {
+func (m *migration) checkRoutes(ctx context.Context, file *snapshot.File) error {
+	if m.isResuming || m.cfg.mirror != nil {
 		return nil
 	}
 	dst, err := historypb.NewControlPlanesClient(m.dst.conn).List(ctx, &historypb.ListControlPlanesRequest{})

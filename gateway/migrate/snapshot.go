@@ -32,7 +32,7 @@ const (
 )
 
 // snapshotPath is where the snapshot of the source is kept until it is replayed.
-func (m *mirror) snapshotPath() string {
+func (m *migration) snapshotPath() string {
 	return filepath.Join(m.cfg.WorkDir, snapshotName(m.source.ClusterId))
 }
 
@@ -42,7 +42,7 @@ func snapshotName(clusterID uint64) string {
 
 // newSnapshot downloads a snapshot from the source. It also starts a watch for the changes that follow the
 // snapshot.
-func (m *mirror) newSnapshot(ctx context.Context) (*snapshot.File, error) {
+func (m *migration) newSnapshot(ctx context.Context) (*snapshot.File, error) {
 	head, err := m.src.head(ctx)
 	if err == nil {
 		// Start the watch first. During the download, the source might compact the revisions that follow the snapshot.
@@ -68,7 +68,7 @@ func (m *mirror) newSnapshot(ctx context.Context) (*snapshot.File, error) {
 
 // openSavedSnapshot opens the snapshot file that an interrupted migration has left behind, and returns its last revision.
 // The file is nil if there is none that is newer than the destination.
-func (m *mirror) openSavedSnapshot(ctx context.Context, dstRevision int64) (_ *snapshot.File, last int64) {
+func (m *migration) openSavedSnapshot(ctx context.Context, dstRevision int64) (_ *snapshot.File, last int64) {
 	file, err := snapshot.Open(ctx, m.snapshotPath(), false)
 	if err != nil {
 		return nil, 0
@@ -88,11 +88,11 @@ func (m *mirror) openSavedSnapshot(ctx context.Context, dstRevision int64) (_ *s
 const syncBytes = 4 << 20
 
 // fetch downloads a snapshot of the source. The file appears at path only when it is complete.
-func (m *mirror) fetch(ctx context.Context, path string, report func(Progress)) (err error) {
-	if err := m.cfg.standby.checkRoomForSnapshot(ctx, m.src); err != nil {
+func (m *migration) fetch(ctx context.Context, path string, report func(Progress)) (err error) {
+	if err := m.cfg.mirror.checkRoomForSnapshot(ctx, m.src); err != nil {
 		return err
 	}
-	endDownload, err := m.cfg.standby.beginDownload(ctx)
+	endDownload, err := m.cfg.mirror.beginDownload(ctx)
 	if err != nil {
 		return err
 	}
@@ -121,10 +121,10 @@ func (m *mirror) fetch(ctx context.Context, path string, report func(Progress)) 
 }
 
 // receiveSnapshot writes the messages of a snapshot to the file, and syncs it.
-func (m *mirror) receiveSnapshot(
+func (m *migration) receiveSnapshot(
 	ctx context.Context, file *os.File, receive func(limit time.Duration) (*pb.SnapshotResponse, error), report func(Progress),
 ) error {
-	pace := m.cfg.standby.newPacer(true)
+	pace := m.cfg.mirror.newPacer(true)
 	var receivedBytes, syncedBytes int64
 	for limit := scanTimeout; ; limit = responseTimeout {
 		r, err := receive(limit)
@@ -149,19 +149,19 @@ func (m *mirror) receiveSnapshot(
 }
 
 // readSnapshot downloads a snapshot of the source, passes it to the callback, and then deletes the file.
-func readSnapshot[T any](ctx context.Context, m *mirror, read func(*snapshot.File) (T, error)) (result T, err error) {
+func readSnapshot[T any](ctx context.Context, m *migration, read func(*snapshot.File) (T, error)) (result T, err error) {
 	unlock, err := m.lockWorkDir()
 	if err != nil {
 		return result, err
 	}
 	defer unlock()
 	path := m.snapshotPath() + readSuffix
-	if s := m.cfg.standby; s != nil {
+	if s := m.cfg.mirror; s != nil {
 		path += fmt.Sprint(s.lastReadID.Add(1)) // A mirror may read several at once.
 	}
 	defer func() { err = errors.Join(err, removeSnapshot(path)) }()
 	report := m.cfg.Report
-	if m.cfg.standby != nil {
+	if m.cfg.mirror != nil {
 		report = func(Progress) {} // A mirror goes on following meanwhile.
 	}
 	if err := m.fetch(ctx, path, report); err != nil {
@@ -177,8 +177,8 @@ func readSnapshot[T any](ctx context.Context, m *mirror, read func(*snapshot.Fil
 
 // lockWorkDir locks the work directory, so that two migrations do not overwrite each other's snapshot file. It also
 // removes the files that a killed process has left behind, except the snapshot with which a migration can continue.
-func (m *mirror) lockWorkDir() (unlock func(), err error) {
-	if m.isWorkDirLocked || m.cfg.standby != nil {
+func (m *migration) lockWorkDir() (unlock func(), err error) {
+	if m.isWorkDirLocked || m.cfg.mirror != nil {
 		return func() {}, nil // A mirror has its directory to itself.
 	}
 	dir, err := os.Open(m.cfg.WorkDir)
@@ -216,7 +216,7 @@ func removeSnapshot(path string) error {
 // happen if the source is behind a proxy, which may send the snapshot request to a lagging member.
 const errOldSnapshot = transientError("the snapshot lacks the source's newest revisions")
 
-func (m *mirror) copyNewSnapshot(ctx context.Context) error {
+func (m *migration) copyNewSnapshot(ctx context.Context) error {
 	file, err := m.newSnapshot(ctx)
 	if err != nil {
 		return err
@@ -231,7 +231,7 @@ func (m *mirror) copyNewSnapshot(ctx context.Context) error {
 }
 
 // copySnapshot replays the part of a snapshot that the destination lacks, and closes the file.
-func (m *mirror) copySnapshot(ctx context.Context, file *snapshot.File) error {
+func (m *migration) copySnapshot(ctx context.Context, file *snapshot.File) error {
 	defer func() { _ = file.Close() }()
 	compacted, _, err := file.Compacted()
 	if err != nil {
@@ -244,7 +244,7 @@ func (m *mirror) copySnapshot(ctx context.Context, file *snapshot.File) error {
 	if err != nil {
 		return err
 	}
-	if err := m.cfg.standby.beginReplay(ctx, file); err != nil {
+	if err := m.cfg.mirror.beginReplay(ctx, file); err != nil {
 		return err
 	}
 	if err := m.beginBatches(ctx, compacted); err != nil {
@@ -257,7 +257,7 @@ func (m *mirror) copySnapshot(ctx context.Context, file *snapshot.File) error {
 }
 
 // replay reads the changes from a snapshot file, and sends them to the destination. It does not call the source.
-func (m *mirror) replay(ctx context.Context, file *snapshot.File, gap *gap) error {
+func (m *migration) replay(ctx context.Context, file *snapshot.File, gap *gap) error {
 	compacted := gap.end
 	err := file.Leases(ctx, func(l snapshot.Lease) error {
 		m.batch.ttls[l.ID] = l.TTL
@@ -266,7 +266,7 @@ func (m *mirror) replay(ctx context.Context, file *snapshot.File, gap *gap) erro
 	if err != nil {
 		return err
 	}
-	pace := m.cfg.standby.newPacer(true)
+	pace := m.cfg.mirror.newPacer(true)
 	// Keep the callback's original error, because file.Versions wraps it in snapshot.ErrDamaged.
 	var failed error
 	last, err := file.Versions(ctx, func(v *mvcc.Version) error {

@@ -12,7 +12,7 @@ import (
 // The snapshots of a killed process hold Secrets, so the next process must remove those that it cannot use. It must
 // not remove the files of a running process.
 func TestLeftoverSnapshotsAreRemoved(t *testing.T) {
-	m := mirror{cfg: Config{WorkDir: t.TempDir()}, source: &migrationpb.Source{ClusterId: 1}}
+	m := migration{cfg: Config{WorkDir: t.TempDir()}, source: &migrationpb.Source{ClusterId: 1}}
 	unlock, err := m.lockWorkDir()
 	require.NoError(t, err)
 	saved := m.snapshotPath()

@@ -154,14 +154,14 @@ const errWatchCompacted = transientError("changes were compacted on the source b
 const errResponseTooLarge = transientError("a response of the source's watch exceeds gRPC's limit")
 
 // watchFrom starts watching the source. The watch fills the spool until ctx ends.
-func (m *mirror) watchFrom(ctx context.Context, revision int64) error {
+func (m *migration) watchFrom(ctx context.Context, revision int64) error {
 	// etcd's time to fill a fragment is quadratic in its events: 100,000 deletions would keep it busy for minutes.
 	w, err := m.src.watchAll(ctx, &pb.WatchCreateRequest{StartRevision: revision, ProgressNotify: true, Fragment: m.src.runsPebbledash})
 	if err != nil {
 		return err
 	}
 	m.watch = w
-	pace := m.cfg.standby.newPacer(false)
+	pace := m.cfg.mirror.newPacer(false)
 	m.workers.Go(func() {
 		for {
 			r, err := w.Recv()

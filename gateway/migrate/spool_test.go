@@ -87,7 +87,7 @@ func TestEtcdIsNotAskedForFragments(t *testing.T) {
 		require.NoError(t, err)
 		t.Cleanup(s.close)
 		w := &recordingWatch{failure: status.Error(codes.ResourceExhausted, "grpc: trying to send message larger than max")}
-		m := &mirror{src: &cluster{watch: w, runsPebbledash: isPebbledash}, spool: s}
+		m := &migration{src: &cluster{watch: w, runsPebbledash: isPebbledash}, spool: s}
 		require.NoError(t, m.watchFrom(t.Context(), 2))
 		m.workers.Wait()
 		require.Equal(t, isPebbledash, w.request.Fragment)

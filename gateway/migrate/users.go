@@ -20,7 +20,7 @@ type users struct {
 }
 
 // authRevision returns the source's auth revision, or 0 if the source is too old to report it.
-func (m *mirror) authRevision(ctx context.Context) (uint64, error) {
+func (m *migration) authRevision(ctx context.Context) (uint64, error) {
 	st, err := m.src.auth.AuthStatus(ctx, &pb.AuthStatusRequest{})
 	if status.Code(err) == codes.Unimplemented { // etcd before 3.5 has no AuthStatus.
 		return 0, nil
@@ -29,7 +29,7 @@ func (m *mirror) authRevision(ctx context.Context) (uint64, error) {
 }
 
 // users reads the source's users from a snapshot, because that is the only way to get their password hashes.
-func (m *mirror) users(ctx context.Context) (u users, err error) {
+func (m *migration) users(ctx context.Context) (u users, err error) {
 	if u.revision, err = m.authRevision(ctx); err != nil {
 		return u, fmt.Errorf("source: %w", err)
 	}

@@ -25,7 +25,7 @@ type writeGuard struct {
 
 // check returns an error if a client has written to the source since the first call to check. On success it saves the
 // source's current revision in g.head. If g.force is set, writes are not an error.
-func (g *writeGuard) check(ctx context.Context, m *mirror) error {
+func (g *writeGuard) check(ctx context.Context, m *migration) error {
 	if g.force || g.head == 0 {
 		head, err := m.src.head(ctx)
 		if err != nil {
@@ -48,7 +48,7 @@ func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 	return nil
 }
 
-// writes is the result of mirror.writesAfter.
+// writes is the result of migration.writesAfter.
 type writes struct {
 	// head is the source's revision at the start of writesAfter. Later writes are not counted.
 	head int64
@@ -59,7 +59,7 @@ type writes struct {
 }
 
 // writesAfter counts the writes that clients have made to the source since the given revision.
-func (m *mirror) writesAfter(ctx context.Context, revision int64) (writes, error) {
+func (m *migration) writesAfter(ctx context.Context, revision int64) (writes, error) {
 	head, err := m.src.head(ctx)
 	found := writes{head: head.GetRevision()}
 	if err != nil || found.head <= revision {
@@ -81,7 +81,7 @@ func (m *mirror) writesAfter(ctx context.Context, revision int64) (writes, error
 
 // eachEvent watches all keys of a cluster, and calls fn for each event, until the watch has reached the last revision. fn
 // may also get later events.
-func (m *mirror) eachEvent(ctx context.Context, c *cluster, watch *pb.WatchCreateRequest, last int64, fn func(*mvccpb.Event) error) error {
+func (m *migration) eachEvent(ctx context.Context, c *cluster, watch *pb.WatchCreateRequest, last int64, fn func(*mvccpb.Event) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	w, err := c.watchAll(ctx, watch)
@@ -111,7 +111,7 @@ func (m *mirror) eachEvent(ctx context.Context, c *cluster, watch *pb.WatchCreat
 
 // askProgress periodically requests progress notifications on w until ctx ends. They tell the caller which revision the
 // watch has reached. Events alone are not enough, because Pebbledash can have revisions without events.
-func (m *mirror) askProgress(ctx context.Context, w pb.Watch_WatchClient) {
+func (m *migration) askProgress(ctx context.Context, w pb.Watch_WatchClient) {
 	ticker := m.cfg.Clock.NewTicker(pollInterval)
 	defer ticker.Stop()
 	for w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{}}) == nil {
@@ -142,7 +142,7 @@ func (c *cluster) isExpiry(ctx context.Context, e *mvccpb.Event, leaseEnded map[
 }
 
 // countLost returns the number of revisions that clients wrote to the source after the given revision.
-func (m *mirror) countLost(ctx context.Context, revision int64) (int64, error) {
+func (m *migration) countLost(ctx context.Context, revision int64) (int64, error) {
 	w, err := m.writesAfter(ctx, revision)
 	if errors.Is(err, errWatchCompacted) {
 		// The revisions to examine have been compacted. Assume that all of them were client writes.

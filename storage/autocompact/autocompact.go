@@ -30,7 +30,7 @@ type Config struct {
 	// Revision returns the newest revision.
 	Revision func() int64
 	// Compact compacts the store at the given revision. It returns mvcc.ErrCompacted if that revision is already
-	// compacted, and evaluate.ErrMirroring during a migration.
+	// compacted, and evaluate.ErrMigrating during a migration.
 	Compact func(ctx context.Context, revision int64) error
 
 	Clock  clock.Clock
@@ -112,7 +112,7 @@ func (r *runner) compact(ctx context.Context) {
 		return // Only the leader compacts. Other members still take samples, in case they become the leader.
 	}
 	err := r.Compact(ctx, target)
-	if errors.Is(err, evaluate.ErrMirroring) {
+	if errors.Is(err, evaluate.ErrMigrating) {
 		return // A migration copies the source cluster's compactions, and refuses all others.
 	}
 	if err != nil && !errors.Is(err, mvcc.ErrCompacted) {

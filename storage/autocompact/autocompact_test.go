@@ -108,7 +108,7 @@ func TestMigration(t *testing.T) {
 	var log bytes.Buffer
 	r := newRig(10*time.Minute, 0)
 	r.Logger = slog.New(slog.NewTextHandler(&log, nil))
-	r.compactErr = evaluate.ErrMirroring
+	r.compactErr = evaluate.ErrMigrating
 	r.advance(t, 30*time.Minute)
 	require.Empty(t, log.String())
 	r.compactErr = nil

@@ -15,8 +15,8 @@ type Config struct {
 	// Otherwise the evaluator could accept a second compaction at a lower revision, and replicas would fail to apply
 	// it.
 	Compacted func() int64
-	// Mirroring reports whether the applied state shows a running migration. If so, ordinary writes are refused.
-	Mirroring func() bool
+	// Migrating reports whether the applied state shows a running migration. If so, ordinary writes are refused.
+	Migrating func() bool
 	// CheckVersion returns ErrRecordsChanged if the applied state holds a newer version of the given table. This field
 	// may be nil if no request carries a [TableVersion].
 	CheckVersion func(TableVersion) error

@@ -48,7 +48,7 @@
 //	memory.go         the memory that an answer claims while it grows
 //	answer_limit.go   the size of answers, and its limit
 //	bulk.go           deletes of too many keys to list in an entry
-//	mirror.go         replay of another cluster's changes during a migration
+//	import.go         replay of another cluster's changes during a migration
 //
 //	overlay.go        the unapplied changes of earlier requests
 //	working_state.go  reads that merge the applied state, the overlay, and the request's own changes

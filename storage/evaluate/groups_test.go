@@ -45,8 +45,8 @@ type groupScript struct {
 	// leases maps each applied lease to the groups that may have keys attached to it.
 	leases   map[int64][]mvcc.GroupID
 	panicked int
-	// mirroring is set while another cluster is mirrored.
-	mirroring bool
+	// migrating is set while another cluster is imported.
+	migrating bool
 	// nextAtRevisions lists the revisions passed to Config.NextAt.
 	nextAtRevisions []int64
 }
@@ -76,7 +76,7 @@ func newGroupScript(tb testing.TB) *groupScript {
 	stores := map[mvcc.GroupID]*mvcc.Store{}
 	cfg := evaluate.Config{
 		Leases: s, MinTTL: 2, Next: s.next, CurrentRevision: s.currentRevision, Compacted: s.compactedRevision,
-		Panicked: func(evaluate.Op, any, []byte) { s.panicked++ }, Mirroring: s.isMirroring,
+		Panicked: func(evaluate.Op, any, []byte) { s.panicked++ }, Migrating: s.isMigrating,
 	}
 	for _, g := range s.table.Groups() {
 		stores[g.ID], err = mvcc.Open(db, g.ID)
@@ -123,7 +123,7 @@ func (s *groupScript) next() int64 {
 	return s.revision
 }
 
-func (s *groupScript) isMirroring() bool { return s.mirroring }
+func (s *groupScript) isMigrating() bool { return s.migrating }
 
 func (s *groupScript) nextAt(rev int64) {
 	s.revision = rev

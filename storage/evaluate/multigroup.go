@@ -133,7 +133,7 @@ func (m *MultiGroup) grow(int) {}
 
 // setRevision sets the revision for a group's subsequent effects.
 func (m *MultiGroup) setRevision(p *groupBuilder, main int64) {
-	if len(p.revisions) == 0 && m.limits.MarksImports && m.cfg.Mirroring != nil && m.cfg.Mirroring() {
+	if len(p.revisions) == 0 && m.limits.MarksImports && m.cfg.Migrating != nil && m.cfg.Migrating() {
 		p.effects.Imported()
 	}
 	// If this is the group's first revision in the batch, record the current time.

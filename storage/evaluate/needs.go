@@ -37,8 +37,8 @@ func needs(op Op, r Router) (groups mvcc.GroupSet) {
 		return touches(r, op.Key, op.End)
 	case *Range:
 		return touches(r, op.Key, op.End)
-	case *Mirror:
-		// A Mirror may write any key.
+	case *Import:
+		// An Import may write any key.
 		return r.OwnersOf(mvcc.SpanOf([]byte{0}, []byte{0}))
 	case *Txn:
 		for i := range op.Compare {

@@ -59,7 +59,7 @@ func (*LeaseGrant) isOp()      {}
 func (*LeaseRevoke) isOp()     {}
 func (*LeaseCheckpoint) isOp() {}
 func (*Records) isOp()         {}
-func (*Mirror) isOp()          {}
+func (*Import) isOp()          {}
 
 // Result is the answer to an Op. Besides Revision, only the fields for the op's kind are set.
 type Result struct {
@@ -103,7 +103,7 @@ func Size(op Op) int {
 			n += Size(o)
 		}
 		return n
-	case *Mirror:
+	case *Import:
 		n := fixed * (1 + len(op.Grants) + len(op.Revokes) + len(op.Revisions))
 		for i := range op.Revisions {
 			for _, c := range op.Revisions[i].Changes {

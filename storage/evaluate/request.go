@@ -25,9 +25,9 @@ type request struct {
 	// provisional number, higher than any revision that the request can read. The final revision is assigned only on
 	// success, so that failed requests leave no gaps.
 	//
-	// The field stays 0 for a [Mirror], whose changes bring their own revisions.
+	// The field stays 0 for an [Import], whose changes bring their own revisions.
 	main int64
-	// jumpTo is the revision to which a [Mirror] advances the store, or 0.
+	// jumpTo is the revision to which an [Import] advances the store, or 0.
 	jumpTo  int64
 	changes []change
 	// size is the approximate encoded size of the changes.

@@ -41,8 +41,8 @@ func (r *request) run(op Op, res *Result) error {
 		return r.checkpoint(op, res)
 	case *Records:
 		return r.records(op, res)
-	case *Mirror:
-		return r.mirror(r.ctx, op, res)
+	case *Import:
+		return r.importChanges(r.ctx, op, res)
 	default:
 		return fmt.Errorf("evaluate: unknown request %T", op)
 	}

@@ -170,11 +170,11 @@ func (s *stage) Do(ctx context.Context, op Op) (Result, error) {
 	if s.cfg.CurrentRevision != nil {
 		r.head = max(r.head, s.cfg.CurrentRevision())
 	}
-	if err := s.checkMirroring(op); err != nil {
+	if err := s.checkMigrating(op); err != nil {
 		return Result{}, err
 	}
 	switch op.(type) {
-	case *Txn, *Mirror:
+	case *Txn, *Import:
 		r.multiOp = true
 	}
 	defer r.releaseChanges()
@@ -187,7 +187,7 @@ func (s *stage) Do(ctx context.Context, op Op) (Result, error) {
 		r.takeRevision(&res)
 	}
 	if r.jumpTo != 0 {
-		r.reserveMirroredRevisions()
+		r.reserveImportedRevisions()
 	}
 	r.commit()
 	return res, nil

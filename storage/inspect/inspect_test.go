@@ -239,13 +239,13 @@ func TestVersionGapIsNotDamageIfCoreLags(t *testing.T) {
 	}
 	before := openState(fs.CrashClone(engine.CrashCloneCfg{}))
 	m := openMember(t, fs, "data")
-	_, err := m.WriteRecords(t.Context(), member.MirrorTable, 0,
-		[]mvcc.RecordWrite{{Key: member.MirrorOn, Value: []byte("{}")}})
+	_, err := m.WriteRecords(t.Context(), member.MigrationTable, 0,
+		[]mvcc.RecordWrite{{Key: member.MigrationOn, Value: []byte("{}")}})
 	require.NoError(t, err)
 	// Create a gap by making the key jump to version 5. A real migration would also compact, but the test needs the
 	// versions before the gap to stay.
-	_, err = m.Do(t.Context(), &evaluate.Mirror{After: 9, Revisions: []evaluate.MirrorRevision{
-		{Revision: 11, Changes: []evaluate.MirrorChange{{Key: []byte("/registry/pods/p"), Create: 2, Version: 5}}},
+	_, err = m.Do(t.Context(), &evaluate.Import{After: 9, Revisions: []evaluate.ImportedRevision{
+		{Revision: 11, Changes: []evaluate.ImportedChange{{Key: []byte("/registry/pods/p"), Create: 2, Version: 5}}},
 		{Revision: 12},
 	}}, evaluate.TableVersion{})
 	require.NoError(t, errors.Join(err, m.Close()))

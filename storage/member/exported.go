@@ -110,10 +110,10 @@ type VersionsRequest = retention.VersionsRequest
 // Moment is [retention.Moment].
 type Moment = retention.Moment
 
-// The table that describes a migration, and its row. See [records.MirrorTable].
+// The table that describes a migration, and its row. See [records.MigrationTable].
 const (
-	MirrorTable = records.MirrorTable
-	MirrorOn    = records.MirrorOn
+	MigrationTable = records.MigrationTable
+	MigrationOn    = records.MigrationOn
 )
 
 // The names and modes in --data-dir.

@@ -97,7 +97,7 @@ func (o observer) loadMembers() {
 // recordsChanged is called after core's entries up to index have changed the given tables. A nil slice stands for all tables.
 func (m *Member) recordsChanged(index uint64, tables []string) {
 	tables = m.records.Invalidate(index, tables)
-	if slices.Contains(tables, MirrorTable) || slices.Contains(tables, alarm.Table) {
+	if slices.Contains(tables, MigrationTable) || slices.Contains(tables, alarm.Table) {
 		if err := m.restrictions.load(); err != nil {
 			m.env.Fail(err)
 			return

@@ -108,7 +108,7 @@ func (m *Member) evaluateConfig() evaluate.Config {
 		CurrentRevision: m.replicas.Line.Current, Compacted: m.compactions.Decided,
 		CheckVersion: m.records.CheckVersion, Limits: m.formats.Limits, Panicked: m.panicked,
 		// A raise names its revision, as a migration does, and no other write may come before it.
-		Mirroring: func() bool { return m.restrictions.mirroring.Load() || m.raise.isPending() },
+		Migrating: func() bool { return m.restrictions.migrating.Load() || m.raise.isPending() },
 		Time:      func() int64 { return group.Time(m.Formats(), m.cfg.Clock) },
 	}
 }
@@ -175,7 +175,7 @@ func (m *Member) buildMaintenanceParts(journal *mvcc.HashJournal) {
 	})
 	m.backups = export.NewBackups(m.env, m.dir, m.state, m.replicas, m.leases, m.network, export.Config{
 		ReadIndex: m.reads.readIndex, ClosedRevision: m.reads.closedRevision, IsRemoved: m.roster.IsRemoved,
-		MirrorFloor: m.records.MirrorFloor,
+		MigrationFloor: m.records.MigrationFloor,
 	})
 }
 

@@ -41,7 +41,7 @@ func (r *revisionRaise) isPending() bool { return r.isRequested && !r.isDone.Loa
 // beginEpoch calls serve once the epoch may answer requests. It does not call it if the epoch ends before. It does not block.
 func (r *revisionRaise) beginEpoch(epoch uint64, serve func()) {
 	// During a migration the revisions are the source's.
-	if !r.isPending() || r.restrictions.mirroring.Load() {
+	if !r.isPending() || r.restrictions.migrating.Load() {
 		r.isDone.Store(true)
 		serve()
 		return

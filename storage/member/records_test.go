@@ -204,8 +204,8 @@ func testCorruptAlarmRefusesForwardedWrites(t *testing.T) {
 		require.ErrorIs(t, err, member.ErrCorruptAlarm, "%T", op)
 	}
 	require.Equal(t, before, leader.Revision())
-	_, err = follower.Do(t.Context(), &evaluate.Mirror{After: before}, evaluate.TableVersion{})
-	require.ErrorIs(t, err, evaluate.ErrNotMirroring, "migrations are exempt from this check")
+	_, err = follower.Do(t.Context(), &evaluate.Import{After: before}, evaluate.TableVersion{})
+	require.ErrorIs(t, err, evaluate.ErrNotMigrating, "migrations are exempt from this check")
 
 	_, err = follower.WriteRecords(t.Context(), alarm.Table, version, []mvcc.RecordWrite{{Key: row}})
 	require.NoError(t, err)

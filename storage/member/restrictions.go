@@ -23,20 +23,20 @@ type restrictions struct {
 	mu sync.Mutex
 	// corrupt is set while any member has a CORRUPT alarm.
 	corrupt atomic.Bool
-	// mirroring is set while a migration from another cluster is running.
-	mirroring atomic.Bool
+	// migrating is set while a migration from another cluster is running.
+	migrating atomic.Bool
 	// released is set by Member.ReleaseLeases. Until then, Config.HoldLeases keeps leases from expiring.
 	released atomic.Bool
 }
 
-// load reads the alarms and [MirrorTable], and then pauses or resumes lease expiry.
+// load reads the alarms and [MigrationTable], and then pauses or resumes lease expiry.
 //
 // Call it before answering the request that starts a migration, so that all later client writes are refused. Writes
-// that are already in flight are safe, because [evaluate.Mirror] waits for them.
+// that are already in flight are safe, because [evaluate.Import] waits for them.
 func (rs *restrictions) load() error {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	_, migrations, err := rs.records.Read(MirrorTable)
+	_, migrations, err := rs.records.Read(MigrationTable)
 	if err != nil {
 		return err
 	}
@@ -44,16 +44,16 @@ func (rs *restrictions) load() error {
 	if err != nil {
 		return err
 	}
-	_, mirroring := migrations[MirrorOn]
+	_, migrating := migrations[MigrationOn]
 	corrupt := false
 	for row := range alarms {
 		a, ok := alarm.Parse(row)
 		corrupt = corrupt || (ok && a.Kind == alarm.Corrupt)
 	}
-	rs.mirroring.Store(mirroring)
+	rs.migrating.Store(migrating)
 	rs.corrupt.Store(corrupt)
 	// During a migration, clients send their lease renewals to the old cluster.
-	rs.leases.Pause(corrupt || mirroring || (rs.holdLeases && !rs.released.Load()), rs.env.ElectionTimeout())
+	rs.leases.Pause(corrupt || migrating || (rs.holdLeases && !rs.released.Load()), rs.env.ElectionTimeout())
 	return nil
 }
 

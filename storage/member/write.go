@@ -132,7 +132,7 @@ func runsDuringCorruptAlarm(op evaluate.Op) bool {
 	switch op.(type) {
 	case *evaluate.Records, *evaluate.LeaseCheckpoint:
 		return true
-	case *evaluate.Mirror:
+	case *evaluate.Import:
 		return true // For migrations, the gateway checks the alarm.
 	}
 	return false
@@ -190,7 +190,7 @@ func compactionRevision(op evaluate.Op) int64 {
 	switch op := op.(type) {
 	case *evaluate.Compact:
 		return op.Revision
-	case *evaluate.Mirror:
+	case *evaluate.Import:
 		return op.Compact
 	}
 	return 0

@@ -48,7 +48,7 @@ func (b *WriteBatch) Add(p *group.Proposal) (ok bool) {
 // had no effect.
 func NeedsRetry(err error) bool {
 	return errors.Is(err, group.ErrNotSequencer) || errors.Is(err, evaluate.ErrMultiGroup) ||
-		errors.Is(err, evaluate.ErrMirroring) || errors.Is(err, evaluate.ErrRecordsChanged)
+		errors.Is(err, evaluate.ErrMigrating) || errors.Is(err, evaluate.ErrRecordsChanged)
 }
 
 // canBatch reports whether op is a put, a delete of a single key, or a transaction without range deletes. It returns

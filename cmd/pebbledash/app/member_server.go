@@ -292,7 +292,7 @@ func (s *memberServer) gatewayConfig(ver string, limits *admission.Limiter, toke
 		HoldsFormat:           c.HoldFormat,
 		Purger:                s.member,
 		PermitRepair:          s.member.PermitRepair,
-		Standby:               env.gatewayStandby(),
+		Mirror:                env.gatewayMirror(),
 		Search:                s.search.Find,
 		Authors:               s.audit.authors,
 		Admission:             limits,

@@ -17,37 +17,37 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-func openStandby(cfg migrate.StandbyConfig, clk clock.Clock, logger *slog.Logger) (*migrate.Standby, error) {
+func openMirror(cfg migrate.MirrorConfig, clk clock.Clock, logger *slog.Logger) (*migrate.Mirror, error) {
 	cfg.Clock = clk
 	cfg.Logger = logger
-	return migrate.OpenStandby(cfg)
+	return migrate.OpenMirror(cfg)
 }
 
-// gatewayStandby returns [gateway.Config.Standby].
-func (e *Env) gatewayStandby() gateway.Standby {
-	if e.standby == nil {
+// gatewayMirror returns [gateway.Config.Mirror].
+func (e *Env) gatewayMirror() gateway.Mirror {
+	if e.mirror == nil {
 		return nil
 	}
-	return e.standby
+	return e.mirror
 }
 
 // replaceDamagedMirror reports whether a mirror that has failed to open will copy its source anew after a restart.
 func (e *Env) replaceDamagedMirror(err error) bool {
-	if e.standby == nil || !errors.Is(err, member.ErrNoPeers) {
+	if e.mirror == nil || !errors.Is(err, member.ErrNoPeers) {
 		return false
 	}
 	cause, _, _ := strings.Cut(err.Error(), "; ") // The rest is advice for a member.
-	return e.standby.ReplaceDamagedCopy(errors.New(cause))
+	return e.mirror.ReplaceDamagedCopy(errors.New(cause))
 }
 
 // closePeerPortOfMirror makes the peer listeners drop all connections until the promotion. Peers can read all data
 // without a password.
 func (e *Env) closePeerPortOfMirror() {
-	if e.standby == nil {
+	if e.mirror == nil {
 		return
 	}
 	for i, l := range e.PeerListeners {
-		e.PeerListeners[i].Listener = gatedListener{l.Listener, e.standby.IsPromoted}
+		e.PeerListeners[i].Listener = gatedListener{l.Listener, e.mirror.IsPromoted}
 	}
 }
 
@@ -70,20 +70,20 @@ func (l gatedListener) Accept() (net.Conn, error) {
 //
 // REQUIRES: the member is ready, and serves no client yet.
 func (s *memberServer) startMirror() (<-chan error, error) {
-	standby := s.env.standby
-	if standby == nil {
+	mirror := s.env.mirror
+	if mirror == nil {
 		return nil, nil
 	}
-	if err := standby.Start(s.lifetime, s.gateway.Destination(), s.member.RevisionTime); err != nil {
+	if err := mirror.Start(s.lifetime, s.gateway.Destination(), s.member.RevisionTime); err != nil {
 		if s.lifetime.Err() != nil {
 			err = nil
 		}
 		return nil, err
 	}
-	s.env.Registry.MustRegister(standby)
+	s.env.Registry.MustRegister(mirror)
 	failed := make(chan error, 1)
 	s.background.Go(func() {
-		if err := standby.Run(s.lifetime); err != nil {
+		if err := mirror.Run(s.lifetime); err != nil {
 			failed <- err
 		}
 	})
@@ -92,10 +92,10 @@ func (s *memberServer) startMirror() (<-chan error, error) {
 
 // mirrorBanner returns the console's notice that the member is a mirror.
 func (s *memberServer) mirrorBanner() checkup.Finding {
-	if s.env.standby == nil || s.env.standby.IsPromoted() {
+	if s.env.mirror == nil || s.env.mirror.IsPromoted() {
 		return checkup.Finding{}
 	}
-	st := s.env.standby.Summary()
+	st := s.env.mirror.Summary()
 	source := st.Source.GetName()
 	if source == "" && len(s.env.Config.Mirror.From.URLs) > 0 {
 		source = s.env.Config.Mirror.From.URLs[0]
@@ -125,13 +125,13 @@ const recentGapAge = 24 * time.Hour
 
 // mirrorFindings reports what is wrong with a mirror.
 func (s *memberServer) mirrorFindings() (all []checkup.Finding) {
-	if s.env.standby == nil {
+	if s.env.mirror == nil {
 		return nil
 	}
 	add := func(level checkup.Level, advice, format string, args ...any) {
 		all = append(all, checkup.Finding{Level: level, Summary: fmt.Sprintf(format, args...), Advice: advice, AdminOnly: true})
 	}
-	st := s.env.standby.Summary()
+	st := s.env.mirror.Summary()
 	if st.Problem != "" && st.State != migrationpb.StandbyStatus_ENDED {
 		add(checkup.Warn, "It keeps trying.", "The mirror fails: %s.", st.Problem)
 	}

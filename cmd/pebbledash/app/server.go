@@ -54,8 +54,8 @@ type Env struct {
 	// certs is the source of these functions. It is nil if the caller has made the Env.
 	certs *certificates
 
-	// standby is nil unless the member is a mirror.
-	standby *migrate.Standby
+	// mirror is nil unless the member is a mirror.
+	mirror *migrate.Mirror
 
 	// starting describes the member until it serves. It may be nil.
 	starting atomic.Pointer[func() startStatus]
@@ -127,12 +127,12 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 		logger.Warn("configuration", "warning", warning)
 	}
 
-	var standby *migrate.Standby
+	var mirror *migrate.Mirror
 	if cfg.Mirror != nil {
-		if standby, err = openStandby(*cfg.Mirror, r.clock, logger); err != nil {
+		if mirror, err = openMirror(*cfg.Mirror, r.clock, logger); err != nil {
 			return err
 		}
-		defer func() { err = errors.Join(err, standby.Close()) }()
+		defer func() { err = errors.Join(err, mirror.Close()) }()
 	}
 	if err := r.discover(ctx, cfg, logger); err != nil {
 		return ignoreIfCanceled(ctx, logger, err)
@@ -149,7 +149,7 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 	}
 	env := &Env{Config: cfg, Logger: logger, Clock: r.clock, Registry: telemetry.NewRegistry()}
 	env.certs = certs
-	env.standby = standby
+	env.mirror = mirror
 	certs.register(env.Registry)
 	log.Register(env.Registry)
 	defer func() { err = errors.Join(err, env.closeListeners()) }()

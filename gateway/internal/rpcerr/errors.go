@@ -33,9 +33,9 @@ var ErrAnswerTooLong = status.Error(codes.InvalidArgument, "pebbledash: the resp
 	"changed: request fewer keys at a time, or leave out the values; a response must fit into the member's memory for "+
 	"requests and into 2 GiB, or into 64 MiB for a write that is not sent directly to the leader")
 
-// errMirroring is returned for a write during a migration. Prefer migrationsvc.MigratingError, which also names the cluster
+// errMigrating is returned for a write during a migration. Prefer migrationsvc.MigratingError, which also names the cluster
 // being migrated.
-var errMirroring = status.Error(codes.FailedPrecondition, "pebbledash: a migration is running; client writes are refused until it ends")
+var errMigrating = status.Error(codes.FailedPrecondition, "pebbledash: a migration is running; client writes are refused until it ends")
 
 // A translation maps a sentinel error of the storage packages to etcd's gRPC error.
 type translation struct{ storage, grpc error }
@@ -51,9 +51,9 @@ var translations = [...]translation{
 	{lease.ErrTTLTooLarge, rpctypes.ErrGRPCLeaseTTLTooLarge},
 	{lease.ErrNotPrimary, rpctypes.ErrGRPCLeaderChanged},
 	{evaluate.ErrInternal, ErrInternal},
-	{evaluate.ErrMirroring, errMirroring},
-	{evaluate.ErrNotMirroring, status.Error(codes.FailedPrecondition, "pebbledash: no migration is running")},
-	{evaluate.ErrMirrorGap, status.Error(codes.Aborted, "pebbledash: cannot copy these revisions: earlier ones are missing")},
+	{evaluate.ErrMigrating, errMigrating},
+	{evaluate.ErrNotMigrating, status.Error(codes.FailedPrecondition, "pebbledash: no migration is running")},
+	{evaluate.ErrImportGap, status.Error(codes.Aborted, "pebbledash: cannot copy these revisions: earlier ones are missing")},
 	{group.ErrNoLeader, rpctypes.ErrGRPCNoLeader},
 	{group.ErrLeaderChanged, ErrOutcomeLost},
 	{group.ErrTimeout, rpctypes.ErrGRPCTimeout},

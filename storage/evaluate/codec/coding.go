@@ -11,16 +11,16 @@ var ErrMalformed = errors.New("malformed encoding")
 
 // The minimum encoded sizes of list elements. decoder.count uses them to reject impossible list lengths.
 const (
-	minRemaining      = 2
-	minGrant          = 2
-	minLease          = 1
-	minMirrorRevision = 2
-	minMirrorChange   = 3
-	minRecord         = 3
-	minCompare        = 6
-	minBranchOp       = 4
-	minResult         = 2
-	minKV             = 6
+	minRemaining        = 2
+	minGrant            = 2
+	minLease            = 1
+	minImportedRevision = 2
+	minImportedChange   = 3
+	minRecord           = 3
+	minCompare          = 6
+	minBranchOp         = 4
+	minResult           = 2
+	minKV               = 6
 )
 
 const (

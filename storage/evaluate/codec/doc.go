@@ -19,7 +19,7 @@
 //	  lease revoke  id
 //	  checkpoint    list of (id, seconds)
 //	  records       table, version, list of records
-//	  mirror        preceding revision, list of (lease, ttl), list of change lists,
+//	  import        preceding revision, list of (lease, ttl), list of change lists,
 //	                list of revoked leases, compacted revision
 //	record          flags (set), key, value
 //	change list     revision, list of changes

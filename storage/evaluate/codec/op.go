@@ -23,7 +23,7 @@ const (
 	kindLeaseRevoke     = 7
 	kindLeaseCheckpoint = 8
 	kindRecords         = 9
-	kindMirror          = 10
+	kindImport          = 10
 )
 
 // Flags of an encoded Range request.
@@ -113,8 +113,8 @@ func appendOp(b []byte, op evaluate.Op) []byte {
 			b = appendBytes(b, w.Value)
 		}
 		return b
-	case *evaluate.Mirror:
-		return appendMirror(append(b, kindMirror), op)
+	case *evaluate.Import:
+		return appendImport(append(b, kindImport), op)
 	default:
 		panic(fmt.Sprintf("codec: cannot encode %T", op))
 	}
@@ -213,8 +213,8 @@ func (d *decoder) op(depth int) evaluate.Op {
 			op.Writes = append(grow(op.Writes, n), w)
 		}
 		return op
-	case kindMirror:
-		return d.mirror()
+	case kindImport:
+		return d.importChanges()
 	default:
 		d.fail("unknown kind of request")
 		return nil

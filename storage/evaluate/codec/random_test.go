@@ -53,7 +53,7 @@ func (m maker) bool() bool { return m.IntN(2) == 0 }
 func (m maker) op() evaluate.Op {
 	switch m.IntN(10) {
 	case 5:
-		return m.mirror()
+		return m.importChanges()
 	case 4:
 		op := &evaluate.Records{Table: string(m.bytes()), Version: m.int()}
 		for range m.IntN(5) {
@@ -81,16 +81,16 @@ func (m maker) op() evaluate.Op {
 	}
 }
 
-func (m maker) mirror() *evaluate.Mirror {
-	op := &evaluate.Mirror{After: m.int(), Compact: m.int()}
+func (m maker) importChanges() *evaluate.Import {
+	op := &evaluate.Import{After: m.int(), Compact: m.int()}
 	for range m.IntN(3) {
 		op.Grants = append(op.Grants, evaluate.LeaseGrant{ID: m.int(), TTL: m.int()})
 		op.Revokes = append(op.Revokes, m.int())
 	}
 	for range m.IntN(4) {
-		rev := evaluate.MirrorRevision{Revision: m.int()}
+		rev := evaluate.ImportedRevision{Revision: m.int()}
 		for range m.IntN(4) {
-			c := evaluate.MirrorChange{Sub: m.int(), Key: m.bytes(), Deleted: m.bool()}
+			c := evaluate.ImportedChange{Sub: m.int(), Key: m.bytes(), Deleted: m.bool()}
 			if !c.Deleted {
 				c.Value = m.bytes()
 				c.Create = m.int()

@@ -34,9 +34,9 @@ type Config struct {
 	ClosedRevision func(context.Context) (int64, error)
 	// IsRemoved reports whether id is a former member.
 	IsRemoved func(id uint64) bool
-	// MirrorFloor returns the revision below which a running migration may lack changes, or 0. The databases are open
+	// MigrationFloor returns the revision below which a running migration may lack changes, or 0. The databases are open
 	// during the call.
-	MirrorFloor func() (int64, error)
+	MigrationFloor func() (int64, error)
 }
 
 // Backups creates checkpoints, change sets and snapshot files of the running member.
@@ -128,7 +128,7 @@ func (bk *Backups) Checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 //
 // REQUIRES: this member has applied rev, and the caller keeps the databases open with [node.Env.Hold].
 func (bk *Backups) checkCopied(rev int64) (floor int64, err error) {
-	if floor, err = bk.cfg.MirrorFloor(); err == nil && rev < floor {
+	if floor, err = bk.cfg.MigrationFloor(); err == nil && rev < floor {
 		err = ErrIncompleteCopy
 	}
 	return floor, err

@@ -29,7 +29,7 @@ var remoteErrors = map[byte]error{
 	9:  evaluate.ErrAnswerTooLong,
 	10: mvcc.ErrCompacted, 11: mvcc.ErrFutureRevision,
 	20: evaluate.ErrKeyNotFound, 21: evaluate.ErrInternal, 22: evaluate.ErrRecordsChanged,
-	23: evaluate.ErrMirroring, 24: evaluate.ErrNotMirroring, 25: evaluate.ErrMirrorGap,
+	23: evaluate.ErrMigrating, 24: evaluate.ErrNotMigrating, 25: evaluate.ErrImportGap,
 	30: lease.ErrNotFound, 31: lease.ErrExists, 32: lease.ErrTTLTooLarge, 33: lease.ErrNotPrimary,
 	40: ErrMemberNotFound, CodeMemberExists: ErrMemberExists, 42: ErrPeerURLExists, 43: ErrNotLearner,
 	44: ErrLearnerNotReady, 45: ErrTooManyLearners, 46: ErrNotEnoughStarted, 47: ErrUnhealthy,

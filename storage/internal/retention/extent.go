@@ -107,7 +107,7 @@ func (kh *History) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	e, ownGaps := kh.extentOf(a)
 	h.Since = e.sinceRev
 	h.SinceTime = e.sinceTime
-	base, gaps, err := kh.records.MirrorHistory()
+	base, gaps, err := kh.records.MigrationHistory()
 	if err != nil {
 		return err
 	}

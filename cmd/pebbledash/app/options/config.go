@@ -181,7 +181,7 @@ type CompletedConfig struct {
 	ClientCertAuth bool
 
 	// Mirror is set by "pebbledash mirror". The caller must set its Clock and Logger.
-	Mirror *migrate.StandbyConfig
+	Mirror *migrate.MirrorConfig
 
 	Tracing TracingConfig
 	Log     LogConfig

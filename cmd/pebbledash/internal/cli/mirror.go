@@ -113,10 +113,10 @@ func (f *mirrorFlags) config(environ []string) (*options.CompletedConfig, error)
 		return nil, fmt.Errorf("--data-dir: %w", err)
 	}
 	f.defaultSource()
-	standby := &migrate.StandbyConfig{DataDir: f.member.Member.DataDir, SnapshotRate: f.snapshotRate, CompareEvery: f.compareEvery}
+	mirror := &migrate.MirrorConfig{DataDir: f.member.Member.DataDir, SnapshotRate: f.snapshotRate, CompareEvery: f.compareEvery}
 	if !dir.IsPromoted && (!dir.IsEarlier || len(f.from.urls) > 0) {
 		var said strings.Builder
-		if standby.From, err = f.from.endpoint(&said); err != nil {
+		if mirror.From, err = f.from.endpoint(&said); err != nil {
 			return nil, err
 		}
 		for line := range strings.Lines(said.String()) {
@@ -137,8 +137,8 @@ func (f *mirrorFlags) config(environ []string) (*options.CompletedConfig, error)
 	if !hasPeerPort {
 		cfg.ListenPeerURLs = nil
 	}
-	standby.NeedsCert = cfg.TLS.TrustedCAFile != ""
-	cfg.Mirror = standby
+	mirror.NeedsCert = cfg.TLS.TrustedCAFile != ""
+	cfg.Mirror = mirror
 	return cfg, nil
 }
 

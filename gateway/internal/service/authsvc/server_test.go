@@ -99,7 +99,7 @@ func TestMalformedPasswordHash(t *testing.T) {
 
 func TestUsersDoNotChangeDuringMigration(t *testing.T) {
 	s, store := newServer(t)
-	_, err := store.WriteRecords(t.Context(), member.MirrorTable, 0, []mvcc.RecordWrite{{Key: member.MirrorOn, Value: []byte("{}")}})
+	_, err := store.WriteRecords(t.Context(), member.MigrationTable, 0, []mvcc.RecordWrite{{Key: member.MigrationOn, Value: []byte("{}")}})
 	require.NoError(t, err)
 	_, err = s.RoleAdd(t.Context(), &pb.AuthRoleAddRequest{Name: "r"})
 	require.Equal(t, codes.FailedPrecondition, status.Code(err), "%v", err)

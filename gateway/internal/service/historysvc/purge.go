@@ -88,7 +88,7 @@ func (s *PurgeServer) admit(ctx context.Context, r *historypb.StartPurgeRequest)
 
 func (s *PurgeServer) toGRPC(err error) error {
 	switch {
-	case errors.Is(err, evaluate.ErrMirroring):
+	case errors.Is(err, evaluate.ErrMigrating):
 		return migrationsvc.MigratingError(s.Store)
 	case errors.Is(err, member.ErrTooManyPurges):
 		return status.Error(codes.FailedPrecondition, err.Error())

@@ -51,7 +51,7 @@ func TestPurgeRefusals(t *testing.T) {
 	expect(codes.InvalidArgument, auth.Root, a, &historypb.KeyRange{})
 	expect(codes.InvalidArgument, auth.Root, &historypb.KeyRange{Key: make([]byte, maxPurgeBytes)})
 
-	_, err := store.WriteRecords(t.Context(), member.MirrorTable, 0, []mvcc.RecordWrite{{Key: member.MirrorOn, Value: []byte("{}")}})
+	_, err := store.WriteRecords(t.Context(), member.MigrationTable, 0, []mvcc.RecordWrite{{Key: member.MigrationOn, Value: []byte("{}")}})
 	require.NoError(t, err)
 	expect(codes.FailedPrecondition, auth.Root, a)
 	servicetest.SetCorruptAlarm(s.Base)

@@ -45,7 +45,7 @@ type Server struct {
 	Authors          func(prev, v *historypb.Version) []*historypb.Author
 	StreamChunkBytes int
 
-	// AwaitSource is migrationsvc.Standby.AwaitSource, or nil.
+	// AwaitSource is migrationsvc.Mirror.AwaitSource, or nil.
 	AwaitSource func(context.Context) (lag time.Duration)
 
 	// Running is a semaphore for the reads of the history. Each read holds one token. Its capacity must be MaxHistoryReads.

@@ -20,7 +20,7 @@ type RecordReader interface {
 	LinearizableRecords(ctx context.Context, table string) (version int64, rows map[string][]byte, err error)
 }
 
-// migrationRecord describes a running, finished or aborted migration. It is stored as JSON in member.MirrorTable.
+// migrationRecord describes a running, finished or aborted migration. It is stored as JSON in member.MigrationTable.
 type migrationRecord struct {
 	// ClusterID is the source's. It is 0 until a mirror has reached its source.
 	ClusterID uint64 `json:"clusterID"`
@@ -78,7 +78,7 @@ func (r *migrationRecord) addGap(from, to int64, now time.Time) {
 	r.GapEnd = to
 }
 
-// migrations holds the decoded contents of [member.MirrorTable], the table in which the cluster records its migrations.
+// migrations holds the decoded contents of [member.MigrationTable], the table in which the cluster records its migrations.
 type migrations struct {
 	version int64
 	// running is the migration in progress, or nil.
@@ -89,17 +89,17 @@ type migrations struct {
 
 // localMigrations reads this member's copy of the migration records, which may be stale.
 func localMigrations(store RecordReader) (migrations, error) {
-	return decodeMigrations(store.Records(member.MirrorTable))
+	return decodeMigrations(store.Records(member.MigrationTable))
 }
 
 // currentMigrations reads the migration records linearizably.
 func currentMigrations(ctx context.Context, store RecordReader) (migrations, error) {
-	return decodeMigrations(store.LinearizableRecords(ctx, member.MirrorTable))
+	return decodeMigrations(store.LinearizableRecords(ctx, member.MigrationTable))
 }
 
 func decodeMigrations(version int64, rows map[string][]byte, err error) (migrations, error) {
 	m := migrations{version: version}
-	for name, to := range map[string]**migrationRecord{member.MirrorOn: &m.running, finishedRow: &m.finished} {
+	for name, to := range map[string]**migrationRecord{member.MigrationOn: &m.running, finishedRow: &m.finished} {
 		if row, ok := rows[name]; ok && err == nil {
 			*to = new(migrationRecord)
 			err = json.Unmarshal(row, *to)
@@ -112,7 +112,7 @@ func decodeMigrations(version int64, rows map[string][]byte, err error) (migrati
 func MigratingError(store RecordReader) error {
 	m, err := localMigrations(store)
 	if err != nil || m.running == nil {
-		return rpcerr.ToGRPC(evaluate.ErrMirroring)
+		return rpcerr.ToGRPC(evaluate.ErrMigrating)
 	}
 	if m.running.IsMirror {
 		return status.Error(codes.FailedPrecondition, `pebbledash: this member is a mirror, and takes no writes; write to its source, `+
@@ -139,8 +139,8 @@ func CheckNotMigrating(ctx context.Context, store RecordReader) error {
 	return err
 }
 
-// writeRow writes a row of member.MirrorTable. It fails if the table has changed since m was read. If name is not
-// member.MirrorOn, writeRow also ends the running migration.
+// writeRow writes a row of member.MigrationTable. It fails if the table has changed since m was read. If name is not
+// member.MigrationOn, writeRow also ends the running migration.
 func (s *Server) writeRow(ctx context.Context, m migrations, name string, row *migrationRecord) error {
 	w := mvcc.RecordWrite{Key: name}
 	var err error
@@ -150,10 +150,10 @@ func (s *Server) writeRow(ctx context.Context, m migrations, name string, row *m
 		}
 	}
 	writes := []mvcc.RecordWrite{w}
-	if name != member.MirrorOn {
-		writes = append(writes, mvcc.RecordWrite{Key: member.MirrorOn})
+	if name != member.MigrationOn {
+		writes = append(writes, mvcc.RecordWrite{Key: member.MigrationOn})
 	}
-	_, err = s.Store.WriteRecords(ctx, member.MirrorTable, m.version, writes)
+	_, err = s.Store.WriteRecords(ctx, member.MigrationTable, m.version, writes)
 	return err
 }
 
@@ -161,7 +161,7 @@ func (s *Server) writeRow(ctx context.Context, m migrations, name string, row *m
 func (m *migrations) checkSource(clusterID uint64) error {
 	switch {
 	case m.running == nil || !m.running.Empty:
-		return evaluate.ErrNotMirroring
+		return evaluate.ErrNotMigrating
 	case m.running.ClusterID != clusterID:
 		return status.Errorf(codes.FailedPrecondition, "pebbledash: the running migration is from cluster %s, not from %s",
 			member.FormatID(m.running.ClusterID), member.FormatID(clusterID))

@@ -26,18 +26,18 @@ import (
 )
 
 const (
-	// finishedRow is the row of member.MirrorTable that describes the last finished migration.
+	// finishedRow is the row of member.MigrationTable that describes the last finished migration.
 	finishedRow = "finished"
-	// abortedRow is the row of member.MirrorTable that describes an aborted migration. The row is read only to find
+	// abortedRow is the row of member.MigrationTable that describes an aborted migration. The row is read only to find
 	// the revision at which the complete history begins.
 	abortedRow = "aborted"
-	// maxMirrorBytes limits the size of one batch of changes that a migration sends. All changes of a revision must fit
+	// maxImportBytes limits the size of one batch of changes that a migration sends. All changes of a revision must fit
 	// into one batch. The limit must be below peer.MaxPayloadBytes, because a member may forward the batch to the
 	// sequencer.
-	maxMirrorBytes = 32 << 20
-	// MaxMirrors limits the concurrent Mirror streams, to bound their memory. A migration uses one stream, but may
+	maxImportBytes = 32 << 20
+	// MaxImports limits the concurrent Mirror streams, to bound their memory. A migration uses one stream, but may
 	// reconnect before the server notices that the old stream is broken.
-	MaxMirrors = 4
+	MaxImports = 4
 	// maxSourceName limits the length of the source cluster's name.
 	maxSourceName = 4 << 10
 )
@@ -64,10 +64,10 @@ type Server struct {
 
 	// LowSpaceWarning returns a warning if a quota is nearly used up, or "".
 	LowSpaceWarning func() string
-	// Mirrors is a semaphore that limits the Mirror streams. Its capacity must be MaxMirrors.
-	Mirrors chan struct{}
-	// Standby is nil unless the member is a mirror.
-	Standby Standby
+	// Imports is a semaphore that limits the Mirror streams. Its capacity must be MaxImports.
+	Imports chan struct{}
+	// OwnMirror is nil unless the member is a mirror.
+	OwnMirror Mirror
 
 	// endMu keeps ReplaceUsers from changing the users after Finish.
 	endMu sync.Mutex
@@ -100,17 +100,17 @@ func (s *Server) Begin(ctx context.Context, r *migrationpb.BeginRequest) (*migra
 			"the source cluster ID is missing, the source name is too long, or the base revision is negative")
 	}
 	// A mirror of a promoted mirror has its ID. It cannot mirror itself, because it serves no keys before it has a copy.
-	if from.ClusterId == s.ClusterID && s.Standby == nil {
+	if from.ClusterId == s.ClusterID && s.OwnMirror == nil {
 		return nil, status.Error(codes.InvalidArgument, "pebbledash: the source of the migration is this cluster itself")
 	}
 	err := s.withMigrationRecords(ctx, func(ctx context.Context, m migrations) error {
 		switch {
-		case m.running == nil && s.Standby != nil:
-			return evaluate.ErrNotMirroring // A promoted mirror never follows again.
+		case m.running == nil && s.OwnMirror != nil:
+			return evaluate.ErrNotMigrating // A promoted mirror never follows again.
 		case m.running != nil && m.running.ClusterID == 0:
 			// Reserve has checked that the cluster is empty.
 			first := &migrationRecord{ClusterID: from.ClusterId, Name: from.Name, Base: r.Base, Empty: true, IsMirror: true}
-			return s.writeRow(ctx, m, member.MirrorOn, first)
+			return s.writeRow(ctx, m, member.MigrationOn, first)
 		case m.running == nil:
 			// Check that this cluster is empty before starting the migration. A running migration blocks client writes,
 			// so it would disrupt a cluster that is in use.
@@ -118,7 +118,7 @@ func (s *Server) Begin(ctx context.Context, r *migrationpb.BeginRequest) (*migra
 				return cmp.Or(err, errNotEmpty(contents))
 			}
 			m.running = &migrationRecord{ClusterID: from.ClusterId, Name: from.Name, Base: r.Base}
-			if err := s.writeRow(ctx, m, member.MirrorOn, m.running); err != nil {
+			if err := s.writeRow(ctx, m, member.MigrationOn, m.running); err != nil {
 				return err
 			}
 			m.version++
@@ -128,7 +128,7 @@ func (s *Server) Begin(ctx context.Context, r *migrationpb.BeginRequest) (*migra
 		if r.Base > max(m.running.Base, m.running.GapEnd, s.Store.Revision()) {
 			// Record a gap: the source cluster compacted some revisions before they could be copied.
 			m.running.addGap(s.Store.Revision(), r.Base, s.Clock.Now())
-			if err := s.writeRow(ctx, m, member.MirrorOn, m.running); err != nil {
+			if err := s.writeRow(ctx, m, member.MigrationOn, m.running); err != nil {
 				return err
 			}
 			m.version++
@@ -138,7 +138,7 @@ func (s *Server) Begin(ctx context.Context, r *migrationpb.BeginRequest) (*migra
 		}
 		// Client writes that arrived just before the migration may still be in flight. To wait for them, send a
 		// no-op write. Then check again that the cluster is empty.
-		if _, err := s.Store.Do(ctx, &evaluate.Mirror{After: mvcc.FirstRevision}, evaluate.TableVersion{}); err != nil {
+		if _, err := s.Store.Do(ctx, &evaluate.Import{After: mvcc.FirstRevision}, evaluate.TableVersion{}); err != nil {
 			return err
 		}
 		contents, err := s.contents(ctx)
@@ -146,13 +146,13 @@ func (s *Server) Begin(ctx context.Context, r *migrationpb.BeginRequest) (*migra
 			return err
 		}
 		if contents != "" {
-			if err := s.writeRow(ctx, m, member.MirrorOn, nil); err != nil {
+			if err := s.writeRow(ctx, m, member.MigrationOn, nil); err != nil {
 				return err
 			}
 			return errNotEmpty(contents)
 		}
 		m.running.Empty = true
-		if err := s.writeRow(ctx, m, member.MirrorOn, m.running); err != nil {
+		if err := s.writeRow(ctx, m, member.MigrationOn, m.running); err != nil {
 			return err
 		}
 		s.Log.Info("started a migration", slog.String("source", m.running.Name), slog.String("cluster", member.FormatID(m.running.ClusterID)))
@@ -227,25 +227,25 @@ func (s *Server) Status(ctx context.Context, _ *migrationpb.StatusRequest) (*mig
 
 // Mirror receives batches of changes from the migration's source, and applies them in order.
 func (s *Server) Mirror(stream grpc.BidiStreamingServer[migrationpb.MirrorRequest, migrationpb.MirrorResponse]) error {
-	return s.ServeUntilStop(stream.Context(), migrationpb.Migration_Mirror_FullMethodName, func() error { return s.mirror(stream) })
+	return s.ServeUntilStop(stream.Context(), migrationpb.Migration_Mirror_FullMethodName, func() error { return s.importBatches(stream) })
 }
 
-func (s *Server) mirror(stream grpc.BidiStreamingServer[migrationpb.MirrorRequest, migrationpb.MirrorResponse]) error {
+func (s *Server) importBatches(stream grpc.BidiStreamingServer[migrationpb.MirrorRequest, migrationpb.MirrorResponse]) error {
 	// Check the permission before reading any batch. The loop below repeats the check for each batch.
 	if err := s.CheckPermission(stream.Context(), users.Admin); err != nil {
 		return err
 	}
 	select {
-	case s.Mirrors <- struct{}{}:
-		defer func() { <-s.Mirrors }()
+	case s.Imports <- struct{}{}:
+		defer func() { <-s.Imports }()
 	default:
-		return status.Errorf(codes.ResourceExhausted, "pebbledash: too many migration streams (limit %d)", MaxMirrors)
+		return status.Errorf(codes.ResourceExhausted, "pebbledash: too many migration streams (limit %d)", MaxImports)
 	}
 	ctx := stream.Context()
 	// A mirror's own batches are never forwarded, so a revision may have any size, and take any time.
 	isOwn := users.IsOwner(ctx)
 	for {
-		op, clusterID, err := receiveMirror(stream, isOwn)
+		op, clusterID, err := receiveImport(stream, isOwn)
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
@@ -278,7 +278,7 @@ func (s *Server) mirror(stream grpc.BidiStreamingServer[migrationpb.MirrorReques
 	}
 }
 
-func (s *Server) apply(ctx context.Context, op *evaluate.Mirror, isUnbounded bool) (evaluate.Result, error) {
+func (s *Server) apply(ctx context.Context, op *evaluate.Import, isUnbounded bool) (evaluate.Result, error) {
 	if !isUnbounded {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, s.RequestTimeout)
@@ -287,25 +287,25 @@ func (s *Server) apply(ctx context.Context, op *evaluate.Mirror, isUnbounded boo
 	return s.Store.Do(ctx, op, evaluate.TableVersion{})
 }
 
-// receiveMirror receives the messages of one batch.
-func receiveMirror(
+// receiveImport receives the messages of one batch.
+func receiveImport(
 	stream grpc.BidiStreamingServer[migrationpb.MirrorRequest, migrationpb.MirrorResponse], isUnbounded bool,
-) (*evaluate.Mirror, uint64, error) {
+) (*evaluate.Import, uint64, error) {
 	var r migrationpb.MirrorRequest
 	if err := stream.RecvMsg(&r); err != nil {
 		return nil, 0, err
 	}
-	op := &evaluate.Mirror{After: r.After, Revokes: r.Revokes, Compact: r.CompactRevision}
+	op := &evaluate.Import{After: r.After, Revokes: r.Revokes, Compact: r.CompactRevision}
 	for _, g := range r.Grants {
 		op.Grants = append(op.Grants, evaluate.LeaseGrant{ID: g.Id, TTL: g.Ttl})
 	}
 	clusterID := r.ClusterId
 	for {
-		appendMirrored(op, r.Revisions)
-		if !isUnbounded && evaluate.Size(op) > maxMirrorBytes {
+		appendImported(op, r.Revisions)
+		if !isUnbounded && evaluate.Size(op) > maxImportBytes {
 			// NB: gateway/migrate recognizes this error by the word "batch".
 			return nil, 0, status.Errorf(codes.ResourceExhausted,
-				"pebbledash: a batch of migrated changes exceeds the limit of %d bytes", maxMirrorBytes)
+				"pebbledash: a batch of migrated changes exceeds the limit of %d bytes", maxImportBytes)
 		}
 		if !r.More {
 			return op, clusterID, nil
@@ -317,17 +317,17 @@ func receiveMirror(
 	}
 }
 
-// appendMirrored appends revisions to op. It merges the parts of a revision that was split across messages.
-func appendMirrored(op *evaluate.Mirror, revisions []*migrationpb.Revision) {
+// appendImported appends revisions to op. It merges the parts of a revision that was split across messages.
+func appendImported(op *evaluate.Import, revisions []*migrationpb.Revision) {
 	for _, rev := range revisions {
 		n := len(op.Revisions)
 		if n == 0 || op.Revisions[n-1].Revision != rev.Revision {
-			op.Revisions = append(op.Revisions, evaluate.MirrorRevision{Revision: rev.Revision})
+			op.Revisions = append(op.Revisions, evaluate.ImportedRevision{Revision: rev.Revision})
 			n++
 		}
 		to := &op.Revisions[n-1]
 		for _, c := range rev.Changes {
-			to.Changes = append(to.Changes, evaluate.MirrorChange{
+			to.Changes = append(to.Changes, evaluate.ImportedChange{
 				Sub: c.Sub, Key: c.Key, Value: c.Value, Create: c.CreateRevision, Version: c.Version, Lease: c.Lease, Deleted: c.Deleted,
 			})
 		}
@@ -375,8 +375,8 @@ func (s *Server) Finish(ctx context.Context, r *migrationpb.FinishRequest) (*mig
 	if err != nil {
 		return nil, err
 	}
-	if s.Standby != nil {
-		s.Standby.Finished()
+	if s.OwnMirror != nil {
+		s.OwnMirror.Finished()
 	}
 	return &migrationpb.FinishResponse{Header: s.Header(revision)}, nil
 }
@@ -397,7 +397,7 @@ func (s *Server) ImportUsers(ctx context.Context, rows []*migrationpb.Row) error
 	if err != nil || len(writes) == 0 {
 		return err
 	}
-	if len(existing) > 0 && s.Standby == nil {
+	if len(existing) > 0 && s.OwnMirror == nil {
 		return status.Error(codes.FailedPrecondition, "pebbledash: the destination cluster already has users or roles, and they differ from the source's")
 	}
 	_, err = s.Store.WriteRecords(ctx, auth.Table, version, writes)
@@ -408,9 +408,9 @@ func (s *Server) ImportUsers(ctx context.Context, rows []*migrationpb.Row) error
 func (s *Server) Abort(ctx context.Context, _ *migrationpb.AbortRequest) (*migrationpb.AbortResponse, error) {
 	err := s.withMigrationRecords(ctx, func(ctx context.Context, m migrations) error {
 		if m.running == nil {
-			return evaluate.ErrNotMirroring
+			return evaluate.ErrNotMigrating
 		}
-		if m.running.IsMirror || s.Standby != nil {
+		if m.running.IsMirror || s.OwnMirror != nil {
 			return status.Error(codes.FailedPrecondition,
 				`pebbledash: this member is a mirror; stop it to give it up, or run "pebbledash mirror promote" to make it the store`)
 		}
@@ -428,7 +428,7 @@ func (s *Server) Abort(ctx context.Context, _ *migrationpb.AbortRequest) (*migra
 			err = s.writeRow(ctx, m, abortedRow, &end)
 		} else {
 			// No key was copied, so the history lacks nothing.
-			err = s.writeRow(ctx, m, member.MirrorOn, nil)
+			err = s.writeRow(ctx, m, member.MigrationOn, nil)
 		}
 		if err != nil {
 			return err

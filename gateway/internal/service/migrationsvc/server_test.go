@@ -30,9 +30,9 @@ func (s *endlessStream) RecvMsg(m any) error {
 }
 
 // A revision that is too large is refused before all of it is in memory.
-func TestMirrorRefusesOversizedRevision(t *testing.T) {
+func TestImportRefusesOversizedRevision(t *testing.T) {
 	s := &endlessStream{}
-	_, _, err := receiveMirror(s, false)
+	_, _, err := receiveImport(s, false)
 	require.Equal(t, codes.ResourceExhausted, status.Code(err), "%v", err)
-	require.Equal(t, maxMirrorBytes>>20, s.messages)
+	require.Equal(t, maxImportBytes>>20, s.messages)
 }

@@ -33,7 +33,7 @@ func (c comparison) proto() *migrationpb.Comparison {
 }
 
 // Compare compares the hashes of the mirror and its source. Each side reads all its data once.
-func (s *Standby) Compare(ctx context.Context) (*migrationpb.Comparison, error) {
+func (s *Mirror) Compare(ctx context.Context) (*migrationpb.Comparison, error) {
 	select {
 	case s.comparing <- struct{}{}:
 		defer func() { <-s.comparing }()
@@ -53,7 +53,7 @@ func (s *Standby) Compare(ctx context.Context) (*migrationpb.Comparison, error) 
 	if err != nil {
 		return nil, status.Errorf(codes.Aborted, "pebbledash: cannot compare: %v", err)
 	}
-	if err := s.dir.update(func(n *standbyNotes) { n.Comparison = c }); err != nil {
+	if err := s.dir.update(func(n *mirrorNotes) { n.Comparison = c }); err != nil {
 		return nil, status.Errorf(codes.Aborted, "pebbledash: cannot save the result of the comparison: %v", err)
 	}
 	if c.differs() {
@@ -64,7 +64,7 @@ func (s *Standby) Compare(ctx context.Context) (*migrationpb.Comparison, error) 
 	return c.proto(), nil
 }
 
-func (s *Standby) compareOnce(ctx context.Context) (comparison, error) {
+func (s *Mirror) compareOnce(ctx context.Context) (comparison, error) {
 	// Read the mirror's revision first. The source's member has reached it once openSource has returned.
 	st, err := Status(ctx, s.to)
 	if err != nil {
@@ -95,7 +95,7 @@ func (s *Standby) compareOnce(ctx context.Context) (comparison, error) {
 }
 
 // compareRegularly compares at the configured interval, until ctx ends.
-func (s *Standby) compareRegularly(ctx context.Context) {
+func (s *Mirror) compareRegularly(ctx context.Context) {
 	// failedAt is when the last comparison has failed. The next one waits too, because the source may have done its part.
 	var failedAt time.Time
 	for sleep(ctx, s.cfg.Clock, pollInterval) == nil {

@@ -15,17 +15,17 @@ import (
 // recordMigration writes the row of a running migration.
 func recordMigration(t *testing.T, m *member.Member, row string) {
 	t.Helper()
-	version, _, err := m.LinearizableRecords(t.Context(), member.MirrorTable)
+	version, _, err := m.LinearizableRecords(t.Context(), member.MigrationTable)
 	require.NoError(t, err)
-	_, err = m.WriteRecords(t.Context(), member.MirrorTable, version, []mvcc.RecordWrite{{Key: member.MirrorOn, Value: []byte(row)}})
+	_, err = m.WriteRecords(t.Context(), member.MigrationTable, version, []mvcc.RecordWrite{{Key: member.MigrationOn, Value: []byte(row)}})
 	require.NoError(t, err)
 }
 
-// mirrorUpTo copies a change of the key "k" for each revision up to last.
-func mirrorUpTo(t *testing.T, m *member.Member, last int64) {
+// importUpTo copies a change of the key "k" for each revision up to last.
+func importUpTo(t *testing.T, m *member.Member, last int64) {
 	t.Helper()
 	for rev := m.Revision() + 1; rev <= last; rev++ {
-		do(t, m, &evaluate.Mirror{After: rev - 1, Revisions: []evaluate.MirrorRevision{{Revision: rev, Changes: []evaluate.MirrorChange{
+		do(t, m, &evaluate.Import{After: rev - 1, Revisions: []evaluate.ImportedRevision{{Revision: rev, Changes: []evaluate.ImportedChange{
 			{Key: []byte("k"), Create: 2, Version: rev - 1},
 		}}}})
 	}
@@ -38,7 +38,7 @@ func testHistoryGaps(t *testing.T) {
 	c := newCluster(t, 1, withHistory)
 	n := c.nodes[0]
 	recordMigration(t, n.Member, "{}")
-	mirrorUpTo(t, n.Member, 20)
+	importUpTo(t, n.Member, 20)
 	for _, tc := range []struct{ name, row, want string }{
 		{"no gap", `{"base":3}`, "3 [] 3"},
 		{"two gaps", `{"base":3,"gapEnd":15,"gaps":[{"from":5,"to":8},{"from":8,"to":15}]}`, "3 [5-8 8-15] 15"},
@@ -74,21 +74,21 @@ func TestBackupOfIncompleteCopy(t *testing.T) {
 		floor int64
 	}{{`{"base":5}`, 5}, {`{"base":5,"gapEnd":10}`, 10}} {
 		recordMigration(t, m, tc.row)
-		mirrorUpTo(t, m, tc.floor-1)
+		importUpTo(t, m, tc.floor-1)
 		_, err := m.Checkpoint(t.Context())
 		require.ErrorIs(t, err, member.ErrIncompleteCopy)
 		_, _, err = changesAfter(t, m, mark, true)
 		require.ErrorIs(t, err, member.ErrIncompleteCopy)
 
 		// The revisions below the floor are not compacted yet. A segment would offer each of them for a restore.
-		mirrorUpTo(t, m, tc.floor)
+		importUpTo(t, m, tc.floor)
 		_, _, err = changesAfter(t, m, mark, false)
 		require.ErrorIs(t, err, mvcc.ErrCompacted)
 		_, head, err := changesAfter(t, m, mark, true)
 		require.NoError(t, err)
 		require.True(t, head.Gap)
 
-		mirrorUpTo(t, m, tc.floor+1)
+		importUpTo(t, m, tc.floor+1)
 		_, head, err = changesAfter(t, m, head.To, false)
 		require.NoError(t, err)
 		mark = head.To

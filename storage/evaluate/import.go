@@ -10,26 +10,26 @@ import (
 )
 
 var (
-	// ErrMirroring is returned for a write during a migration from another cluster.
-	ErrMirroring = errors.New("evaluate: writes are refused during a migration from another cluster")
-	// ErrNotMirroring is returned for a Mirror while no migration is running.
-	ErrNotMirroring = errors.New("evaluate: no migration is running")
-	// ErrMirrorGap means that a Mirror does not continue from the current revision: some changes of the
+	// ErrMigrating is returned for a write during a migration from another cluster.
+	ErrMigrating = errors.New("evaluate: writes are refused during a migration from another cluster")
+	// ErrNotMigrating is returned for an Import while no migration is running.
+	ErrNotMigrating = errors.New("evaluate: no migration is running")
+	// ErrImportGap means that an Import does not continue from the current revision: some changes of the
 	// source cluster are missing.
-	ErrMirrorGap = errors.New("evaluate: the migration request would skip changes of the source cluster")
+	ErrImportGap = errors.New("evaluate: the migration request would skip changes of the source cluster")
 )
 
-// Mirror is a request that copies changes from the source cluster during a migration. The changes keep their original
+// Import is a request that copies changes from the source cluster during a migration. The changes keep their original
 // revisions. It is safe to resend a revision: the request skips revisions that this cluster already has.
 //
 // The request is atomic. Its fields are applied in this order: Grants, Revisions, Revokes, Compact.
-type Mirror struct {
+type Import struct {
 	// After is the revision of the source cluster's last change before Revisions[0].
 	After int64
 	// Grants lists the leases to create. A lease that already exists gets the new TTL.
 	Grants []LeaseGrant
 	// Revisions lists the source's revisions, in increasing order.
-	Revisions []MirrorRevision
+	Revisions []ImportedRevision
 	// Revokes lists the leases to revoke because they have ended in the source cluster. A lease is skipped if it has
 	// keys in this cluster. Those keys must stay until their deletions are copied from the source, so that the
 	// revisions match.
@@ -39,18 +39,18 @@ type Mirror struct {
 }
 
 // RaiseTo returns the request that raises the revision to the given one, and compacts it.
-func RaiseTo(revision int64) *Mirror {
-	return &Mirror{After: mvcc.FirstRevision, Revisions: []MirrorRevision{{Revision: revision}}, Compact: revision}
+func RaiseTo(revision int64) *Import {
+	return &Import{After: mvcc.FirstRevision, Revisions: []ImportedRevision{{Revision: revision}}, Compact: revision}
 }
 
-// MirrorRevision is one revision of the source cluster. If it has no changes, it only advances this cluster's revision.
-type MirrorRevision struct {
+// ImportedRevision is one revision of the source cluster. If it has no changes, it only advances this cluster's revision.
+type ImportedRevision struct {
 	Revision int64
-	Changes  []MirrorChange
+	Changes  []ImportedChange
 }
 
-// MirrorChange is one version of a key, or its deletion.
-type MirrorChange struct {
+// ImportedChange is one version of a key, or its deletion.
+type ImportedChange struct {
 	// Sub is the change's sub-revision. Changes with lower sub-revisions may be missing, if the source has
 	// compacted them.
 	Sub                    int64
@@ -59,11 +59,11 @@ type MirrorChange struct {
 	Deleted                bool
 }
 
-// maxMirrorSub is the greatest valid sub-revision.
-const maxMirrorSub = 1<<32 - 2
+// maxImportedSub is the greatest valid sub-revision.
+const maxImportedSub = 1<<32 - 2
 
 // Check returns an error if m is malformed. It does not look at any stored data.
-func (m *Mirror) Check() error {
+func (m *Import) Check() error {
 	if m.After < mvcc.FirstRevision {
 		return fmt.Errorf("evaluate: the migration request has the invalid base revision %d", m.After)
 	}
@@ -83,7 +83,7 @@ func (m *Mirror) Check() error {
 		sub := int64(-1)
 		for i := range rev.Changes {
 			c := &rev.Changes[i]
-			if c.Sub <= sub || c.Sub > maxMirrorSub {
+			if c.Sub <= sub || c.Sub > maxImportedSub {
 				return fmt.Errorf("evaluate: migrated revision %d has an invalid sub-revision %d (previous: %d)",
 					last, c.Sub, sub)
 			}
@@ -98,25 +98,25 @@ func (m *Mirror) Check() error {
 	return nil
 }
 
-// checkMirroring returns ErrMirroring for an ordinary write during a migration, and ErrNotMirroring for a Mirror while
+// checkMigrating returns ErrMigrating for an ordinary write during a migration, and ErrNotMigrating for an Import while
 // no migration is running.
-func (s *stage) checkMirroring(op Op) error {
-	mirroring := s.cfg.Mirroring != nil && s.cfg.Mirroring()
+func (s *stage) checkMigrating(op Op) error {
+	migrating := s.cfg.Migrating != nil && s.cfg.Migrating()
 	switch op.(type) {
-	case *Mirror:
-		if !mirroring {
-			return ErrNotMirroring
+	case *Import:
+		if !migrating {
+			return ErrNotMigrating
 		}
 	case *Put, *DeleteRange, *Txn, *Compact, *LeaseGrant, *LeaseRevoke, *LeaseCheckpoint:
-		if mirroring {
-			return ErrMirroring
+		if migrating {
+			return ErrMigrating
 		}
 	}
 	return nil
 }
 
-// mirror evaluates a Mirror.
-func (r *request) mirror(ctx context.Context, m *Mirror, res *Result) error {
+// importChanges evaluates an Import.
+func (r *request) importChanges(ctx context.Context, m *Import, res *Result) error {
 	if r.s.cfg.NextAt == nil {
 		return ErrMultiGroup // Only a MultiGroup can write at revisions that the request chooses.
 	}
@@ -124,23 +124,23 @@ func (r *request) mirror(ctx context.Context, m *Mirror, res *Result) error {
 		return err
 	}
 	if m.After > r.head {
-		return ErrMirrorGap
+		return ErrImportGap
 	}
 	for _, g := range m.Grants {
-		r.mirrorGrant(g)
+		r.importGrant(g)
 	}
 	last := r.head
 	for i := range m.Revisions {
 		rev := &m.Revisions[i]
 		if rev.Revision <= r.head {
-			continue // already mirrored
+			continue // already imported
 		}
 		if err := ctx.Err(); err != nil {
 			return err
 		}
 		last = rev.Revision
 		for j := range rev.Changes {
-			if err := r.mirrorChange(rev.Revision, &rev.Changes[j]); err != nil {
+			if err := r.importChange(rev.Revision, &rev.Changes[j]); err != nil {
 				return err
 			}
 		}
@@ -149,7 +149,7 @@ func (r *request) mirror(ctx context.Context, m *Mirror, res *Result) error {
 		return mvcc.ErrFutureRevision
 	}
 	for _, id := range m.Revokes {
-		if err := r.mirrorRevoke(id); err != nil {
+		if err := r.importRevoke(id); err != nil {
 			return err
 		}
 	}
@@ -164,14 +164,14 @@ func (r *request) mirror(ctx context.Context, m *Mirror, res *Result) error {
 	return nil
 }
 
-// mirrorGrant grants a lease, or updates its TTL.
-func (r *request) mirrorGrant(g LeaseGrant) {
+// importGrant grants a lease, or updates its TTL.
+func (r *request) importGrant(g LeaseGrant) {
 	r.beforeChanges = append(r.beforeChanges, func(e *mvcc.Effects) { e.LeaseGrant(g.ID, g.TTL) })
 	r.setLeaseExists(g.ID, true)
 }
 
-// mirrorRevoke revokes a lease during a migration. It does nothing if keys remain attached to the lease.
-func (r *request) mirrorRevoke(id int64) error {
+// importRevoke revokes a lease during a migration. It does nothing if keys remain attached to the lease.
+func (r *request) importRevoke(id int64) error {
 	if !r.leaseExists(id) {
 		return nil
 	}
@@ -184,7 +184,7 @@ func (r *request) mirrorRevoke(id int64) error {
 	return nil
 }
 
-func (r *request) mirrorChange(main int64, c *MirrorChange) error {
+func (r *request) importChange(main int64, c *ImportedChange) error {
 	before, _, err := r.s.w.head(c.Key)
 	if err != nil {
 		return err
@@ -201,9 +201,9 @@ func (r *request) mirrorChange(main int64, c *MirrorChange) error {
 	return nil
 }
 
-// reserveMirroredRevisions marks the revisions copied from the source cluster as in flight. Watchers cannot move past
+// reserveImportedRevisions marks the revisions copied from the source cluster as in flight. Watchers cannot move past
 // such a revision until it is applied.
-func (r *request) reserveMirroredRevisions() {
+func (r *request) reserveImportedRevisions() {
 	if len(r.changes) > 0 {
 		// Reserve the first revision. Watchers receive revisions in order, so this holds back all the later ones.
 		r.s.cfg.NextAt(r.changes[0].main)

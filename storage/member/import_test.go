@@ -11,18 +11,18 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestMirror sends Mirror requests through every member. While the cluster mirrors another, every member refuses
+// TestImport sends Import requests through every member. While the cluster copies another, every member refuses
 // writes, even after a restart.
-func TestMirror(t *testing.T) { simulate(t, testMirror) }
+func TestImport(t *testing.T) { simulate(t, testImport) }
 
-func testMirror(t *testing.T) {
+func testImport(t *testing.T) {
 	c := newCluster(t, 3, withStableLeader)
-	mirror := func(i int, op *evaluate.Mirror) (evaluate.Result, error) {
+	importChanges := func(i int, op *evaluate.Import) (evaluate.Result, error) {
 		return c.nodes[i].Do(t.Context(), op, evaluate.TableVersion{})
 	}
-	_, err := mirror(1, &evaluate.Mirror{After: 1})
-	require.ErrorIs(t, err, evaluate.ErrNotMirroring)
-	_, err = c.nodes[2].WriteRecords(t.Context(), member.MirrorTable, 0, []mvcc.RecordWrite{{Key: member.MirrorOn, Value: []byte("{}")}})
+	_, err := importChanges(1, &evaluate.Import{After: 1})
+	require.ErrorIs(t, err, evaluate.ErrNotMigrating)
+	_, err = c.nodes[2].WriteRecords(t.Context(), member.MigrationTable, 0, []mvcc.RecordWrite{{Key: member.MigrationOn, Value: []byte("{}")}})
 	require.NoError(t, err)
 	put := func(i int, key string) (evaluate.Result, error) {
 		return c.nodes[i].Do(t.Context(), &evaluate.Put{Key: []byte(key), Value: []byte("1")}, evaluate.TableVersion{})
@@ -32,26 +32,26 @@ func testMirror(t *testing.T) {
 		for i := range c.nodes {
 			for _, key := range []string{"a", "/registry/pods/x/y", "/registry/events/x/y"} {
 				_, err := put(i, key)
-				require.ErrorIs(t, err, evaluate.ErrMirroring)
+				require.ErrorIs(t, err, evaluate.ErrMigrating)
 			}
 			_, err := c.nodes[i].Do(t.Context(), &evaluate.LeaseGrant{ID: 9, TTL: 60}, evaluate.TableVersion{})
-			require.ErrorIs(t, err, evaluate.ErrMirroring)
+			require.ErrorIs(t, err, evaluate.ErrMigrating)
 		}
 	}
 	refused()
 	last := int64(1)
 	for i := range c.nodes {
-		op := &evaluate.Mirror{After: last, Grants: []evaluate.LeaseGrant{{ID: int64(i + 1), TTL: 1}}}
+		op := &evaluate.Import{After: last, Grants: []evaluate.LeaseGrant{{ID: int64(i + 1), TTL: 1}}}
 		for range 50 {
 			last += 3
 			key := fmt.Appendf(nil, "/registry/%s/x/%d", [...]string{"pods", "events", "other"}[last%3], last)
-			op.Revisions = append(op.Revisions, evaluate.MirrorRevision{Revision: last, Changes: []evaluate.MirrorChange{
+			op.Revisions = append(op.Revisions, evaluate.ImportedRevision{Revision: last, Changes: []evaluate.ImportedChange{
 				{Key: key, Value: []byte("x"), Create: last, Version: 1, Lease: int64(i + 1)},
 			}})
 		}
 		op.Compact = last - 20
 		for j := range c.nodes {
-			res, err := mirror((i+j)%3, op) // Applying op again changes nothing.
+			res, err := importChanges((i+j)%3, op) // Applying op again changes nothing.
 			require.NoError(t, err)
 			require.Equal(t, last, res.Revision)
 			require.Equal(t, last-20, c.nodes[(i+j)%3].Compacted())
@@ -61,15 +61,15 @@ func testMirror(t *testing.T) {
 			require.EqualValues(t, 50*(i+1), res.Count)
 		}
 	}
-	_, err = mirror(0, &evaluate.Mirror{After: last + 1})
-	require.ErrorIs(t, err, evaluate.ErrMirrorGap)
+	_, err = importChanges(0, &evaluate.Import{After: last + 1})
+	require.ErrorIs(t, err, evaluate.ErrImportGap)
 
 	for _, n := range c.nodes {
 		n.close()
 	}
 	c.open(c.nodes...)
 	refused()
-	_, err = c.nodes[1].WriteRecords(t.Context(), member.MirrorTable, 1, []mvcc.RecordWrite{{Key: member.MirrorOn}})
+	_, err = c.nodes[1].WriteRecords(t.Context(), member.MigrationTable, 1, []mvcc.RecordWrite{{Key: member.MigrationOn}})
 	require.NoError(t, err)
 	res, err := put(0, "a")
 	require.NoError(t, err)

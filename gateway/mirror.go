@@ -22,17 +22,17 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
 )
 
-// Standby is the part of *migrate.Standby that the gateway uses.
-type Standby = migrationsvc.Standby
+// Mirror is the part of *migrate.Mirror that the gateway uses.
+type Mirror = migrationsvc.Mirror
 
 var (
 	errIncompleteCopy = status.Error(codes.Unavailable, `pebbledash: the mirror has no complete copy of its source yet; see "pebbledash mirror status"`)
 	errMirrorIsAlone  = status.Error(codes.FailedPrecondition, `pebbledash: a mirror has one member; add others after "pebbledash mirror promote"`)
 )
 
-// standbyRefusal returns an error if a mirror must not serve the method at present.
-func standbyRefusal(standby Standby, method string) error {
-	if standby == nil || standby.IsPromoted() {
+// mirrorRefusal returns an error if a mirror must not serve the method at present.
+func mirrorRefusal(mirror Mirror, method string) error {
+	if mirror == nil || mirror.IsPromoted() {
 		return nil
 	}
 	if method == pb.Cluster_MemberAdd_FullMethodName {
@@ -43,7 +43,7 @@ func standbyRefusal(standby Standby, method string) error {
 	showsKeys := method == pb.Maintenance_Snapshot_FullMethodName || service == pb.KV_ServiceDesc.ServiceName ||
 		service == pb.Watch_ServiceDesc.ServiceName || service == backuppb.Backup_ServiceDesc.ServiceName ||
 		service == searchpb.Search_ServiceDesc.ServiceName || service == historypb.History_ServiceDesc.ServiceName
-	if showsKeys && standby.IsIncomplete() {
+	if showsKeys && mirror.IsIncomplete() {
 		return errIncompleteCopy
 	}
 	return nil
@@ -56,12 +56,12 @@ func (s *Server) addMirrorWatch(ss *serverStream) {
 	}
 	s.mirrorWatches.add(ss)
 	// The replay may have begun since the stream passed the tap.
-	if err := standbyRefusal(s.cfg.Standby, pb.Watch_Watch_FullMethodName); err != nil {
+	if err := mirrorRefusal(s.cfg.Mirror, pb.Watch_Watch_FullMethodName); err != nil {
 		ss.cancel(err)
 	}
 }
 
-// A Destination lets a mirror's [Standby] write to the member in whose process it runs.
+// A Destination lets a mirror's [Mirror] write to the member in whose process it runs.
 type Destination struct {
 	migration *migrationsvc.Server
 	watches   *streamSet
@@ -76,7 +76,7 @@ func (s *Server) newDestination() *Destination {
 	return &Destination{watches: &s.mirrorWatches, server: grpc.NewServer(options...), pipe: bufconn.Listen(streamWindow / 4)}
 }
 
-// Destination returns nil unless Config.Standby is set.
+// Destination returns nil unless Config.Mirror is set.
 func (s *Server) Destination() *Destination { return s.destination }
 
 // Dial opens a connection in memory, whose calls have the rights of root.

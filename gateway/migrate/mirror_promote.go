@@ -24,7 +24,7 @@ const answerTimeout = 3 * time.Second
 
 // Promote makes Run return ErrRestart, and the next start promote the mirror. It returns the status before that. It fails
 // while the copy is incomplete, or a member of the source answers.
-func (s *Standby) Promote(ctx context.Context, r *migrationpb.PromoteRequest) (*migrationpb.StandbyStatus, error) {
+func (s *Mirror) Promote(ctx context.Context, r *migrationpb.PromoteRequest) (*migrationpb.StandbyStatus, error) {
 	refuse := func(format string, args ...any) (*migrationpb.StandbyStatus, error) {
 		return nil, status.Errorf(codes.FailedPrecondition, "pebbledash: cannot promote the mirror: "+format, args...)
 	}
@@ -59,7 +59,7 @@ func (s *Standby) Promote(ctx context.Context, r *migrationpb.PromoteRequest) (*
 	if r.BumpRevision == 0 {
 		revision = mvcc.RevisionAbove(max(st.SourceRevision, st.Revision), s.cfg.Clock.Now())
 	}
-	err = s.dir.update(func(n *standbyNotes) {
+	err = s.dir.update(func(n *mirrorNotes) {
 		n.PromoteTo = revision
 		n.MoveTo = ""
 	})
@@ -72,7 +72,7 @@ func (s *Standby) Promote(ctx context.Context, r *migrationpb.PromoteRequest) (*
 }
 
 // completePromotion does what Promote has asked of this start, and reports whether the mirror is promoted.
-func (s *Standby) completePromotion(ctx context.Context) (bool, error) {
+func (s *Mirror) completePromotion(ctx context.Context) (bool, error) {
 	// The replay of a snapshot may have begun just after the checks of Promote.
 	if _, err := s.replaySaved(ctx); err != nil && !errors.Is(err, errRestored) {
 		return false, err
@@ -83,13 +83,13 @@ func (s *Standby) completePromotion(ctx context.Context) (bool, error) {
 	}
 	if !isComplete(st) {
 		s.cfg.Logger.Error("not promoting the mirror, because its copy is incomplete")
-		return false, s.dir.update(func(n *standbyNotes) { n.PromoteTo = 0 })
+		return false, s.dir.update(func(n *mirrorNotes) { n.PromoteTo = 0 })
 	}
 	return true, s.dst.Promote(ctx, s.dir.notes().PromoteTo)
 }
 
 // answeringURLs returns the URLs of the source at which a server answers, be it only with a refusal.
-func (s *Standby) answeringURLs(ctx context.Context) []string {
+func (s *Mirror) answeringURLs(ctx context.Context) []string {
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()
 	urls := s.sourceURLs()

@@ -22,9 +22,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-func openTestStandby(t *testing.T, dir string, urls ...string) *Standby {
+func openTestMirror(t *testing.T, dir string, urls ...string) *Mirror {
 	t.Helper()
-	s, err := OpenStandby(StandbyConfig{
+	s, err := OpenMirror(MirrorConfig{
 		From: Endpoint{URLs: urls}, DataDir: dir, SnapshotRate: 2 * paceBytes, Clock: clock.Real{}, Logger: slog.New(slog.DiscardHandler),
 	})
 	require.NoError(t, err)
@@ -34,7 +34,7 @@ func openTestStandby(t *testing.T, dir string, urls ...string) *Standby {
 
 func TestSnapshotsArePaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := openTestStandby(t, t.TempDir())
+		s := openTestMirror(t, t.TempDir())
 		began := s.cfg.Clock.Now()
 		end, err := s.beginDownload(t.Context())
 		require.NoError(t, err)
@@ -55,14 +55,14 @@ func TestSnapshotsArePaced(t *testing.T) {
 }
 
 func TestMirrorLeavesRoom(t *testing.T) {
-	s := openTestStandby(t, t.TempDir())
+	s := openTestMirror(t, t.TempDir())
 	require.NoError(t, s.newPacer(false).add(t.Context(), paceBytes, 0))
 	require.ErrorContains(t, s.newPacer(false).add(t.Context(), paceBytes, math.MaxInt64/2), "free on the disk")
 }
 
 func TestErrorsMakeMirrorWaitLonger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := openTestStandby(t, t.TempDir(), "http://source:2379")
+		s := openTestMirror(t, t.TempDir(), "http://source:2379")
 		began := s.cfg.Clock.Now()
 		var mu sync.Mutex
 		var seconds []float64
@@ -87,7 +87,7 @@ func TestErrorsMakeMirrorWaitLonger(t *testing.T) {
 func TestSetAsideSurvivesCrashes(t *testing.T) {
 	for steps := range 4 {
 		dir := t.TempDir()
-		s := openTestStandby(t, dir, "http://source:2379")
+		s := openTestMirror(t, dir, "http://source:2379")
 		require.NoError(t, os.MkdirAll(filepath.Join(dir, member.FolderName, "history"), 0o700))
 		require.ErrorIs(t, s.endCopy(errRestored), ErrRestart)
 		notes := s.dir.notes()
@@ -103,7 +103,7 @@ func TestSetAsideSurvivesCrashes(t *testing.T) {
 			require.NoError(t, step())
 		}
 
-		s = openTestStandby(t, dir, "http://source:2379")
+		s = openTestMirror(t, dir, "http://source:2379")
 		require.Equal(t, []string{to}, s.dir.earlierCopies())
 		require.DirExists(t, filepath.Join(to, member.FolderName, "history"))
 		require.NoDirExists(t, filepath.Join(dir, member.FolderName))
@@ -117,7 +117,7 @@ func TestSetAsideSurvivesCrashes(t *testing.T) {
 func TestDamageEndsFewCopies(t *testing.T) {
 	dir := t.TempDir()
 	for copies := range maxDailyCopies + 1 {
-		s := openTestStandby(t, dir, "http://source:2379")
+		s := openTestMirror(t, dir, "http://source:2379")
 		require.Equal(t, copies < maxDailyCopies, s.ReplaceDamagedCopy(errors.New("wrong checksum")))
 		require.NoError(t, s.Close())
 	}

@@ -21,7 +21,7 @@ import (
 
 // The names that a mirror adds to --data-dir. They are part of the file format, and should not be changed.
 const (
-	// notesName marks the directory as a mirror's. It holds standbyNotes as JSON, or nothing.
+	// notesName marks the directory as a mirror's. It holds mirrorNotes as JSON, or nothing.
 	notesName = "MIRROR"
 	// earlierName holds the copies that were set aside. Each is a data directory.
 	earlierName = "earlier"
@@ -31,8 +31,8 @@ const (
 	incomingName = "incoming"
 )
 
-// standbyNotes holds the state that a mirror keeps outside its store.
-type standbyNotes struct {
+// mirrorNotes holds the state that a mirror keeps outside its store.
+type mirrorNotes struct {
 	// Given holds the URLs with which the mirror was started.
 	Given []string `json:"from,omitempty"`
 	// Members holds the client URLs that the source's members have advertised.
@@ -78,7 +78,7 @@ func ReadDirInfo(dataDir string) (DirInfo, error) {
 	return DirInfo{IsEarlier: notes.IsEarlier, IsPromoted: notes.IsPromoted, NeedsCert: notes.NeedsCert, HasPassword: notes.HasPassword}, err
 }
 
-func readNotes(dataDir string) (notes standbyNotes, err error) {
+func readNotes(dataDir string) (notes mirrorNotes, err error) {
 	path := filepath.Join(dataDir, notesName)
 	text, err := os.ReadFile(path)
 	if text = bytes.TrimSpace(bytes.TrimPrefix(text, []byte("\ufeff"))); err != nil || len(text) == 0 {
@@ -93,7 +93,7 @@ func readNotes(dataDir string) (notes standbyNotes, err error) {
 	return notes, nil
 }
 
-func writeNotes(dataDir string, notes standbyNotes) error {
+func writeNotes(dataDir string, notes mirrorNotes) error {
 	text, err := json.MarshalIndent(notes, "", "\t")
 	if err != nil {
 		return err
@@ -120,17 +120,17 @@ func checkUnused(dataDir string) error {
 	return err
 }
 
-// A standbyDir is the locked data directory of a mirror.
-type standbyDir struct {
+// A mirrorDir is the locked data directory of a mirror.
+type mirrorDir struct {
 	path string
 	lock *os.File
 
 	// mu guards saved and the file that holds it. No other lock is taken while it is held.
 	mu    sync.Mutex
-	saved standbyNotes
+	saved mirrorNotes
 }
 
-func openStandbyDir(cfg StandbyConfig) (*standbyDir, error) {
+func openMirrorDir(cfg MirrorConfig) (*mirrorDir, error) {
 	path := cfg.DataDir
 	if _, err := ReadDirInfo(path); err != nil {
 		return nil, err
@@ -142,7 +142,7 @@ func openStandbyDir(cfg StandbyConfig) (*standbyDir, error) {
 	if err != nil {
 		return nil, err
 	}
-	d := &standbyDir{path: path, lock: lock}
+	d := &mirrorDir{path: path, lock: lock}
 	// Some network file systems cannot lock a directory. The member's own lock then still keeps a second process out.
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
 		return nil, errors.Join(fmt.Errorf("another mirror runs in %s", path), d.close())
@@ -154,7 +154,7 @@ func openStandbyDir(cfg StandbyConfig) (*standbyDir, error) {
 }
 
 // load reads or creates the notes, and sets the copy aside if they say so.
-func (d *standbyDir) load(cfg StandbyConfig) (err error) {
+func (d *mirrorDir) load(cfg MirrorConfig) (err error) {
 	d.saved, err = readNotes(d.path)
 	isNew := errors.Is(err, fs.ErrNotExist)
 	if err != nil && !isNew {
@@ -176,7 +176,7 @@ func (d *standbyDir) load(cfg StandbyConfig) (err error) {
 	if !isNew && !hasNewSource && d.saved.NeedsCert == cfg.NeedsCert && d.saved.HasPassword == hasPassword {
 		return nil // The disk may be full.
 	}
-	return d.update(func(n *standbyNotes) {
+	return d.update(func(n *mirrorNotes) {
 		n.NeedsCert = cfg.NeedsCert
 		n.HasPassword = hasPassword
 		if hasNewSource {
@@ -188,7 +188,7 @@ func (d *standbyDir) load(cfg StandbyConfig) (err error) {
 }
 
 // setAside moves the member's files to a new data directory, and leaves an empty mirror. It may be repeated after a crash.
-func (d *standbyDir) setAside(to string) error {
+func (d *mirrorDir) setAside(to string) error {
 	earlier := d.saved
 	earlier.MoveTo = ""
 	earlier.IsEarlier = true
@@ -214,21 +214,21 @@ func (d *standbyDir) setAside(to string) error {
 	if err := d.clearWorkDir(""); err != nil {
 		return err
 	}
-	return d.update(func(n *standbyNotes) {
-		*n = standbyNotes{Given: n.Given, Members: n.Members, NeedsCert: n.NeedsCert, HasPassword: n.HasPassword}
+	return d.update(func(n *mirrorNotes) {
+		*n = mirrorNotes{Given: n.Given, Members: n.Members, NeedsCert: n.NeedsCert, HasPassword: n.HasPassword}
 	})
 }
 
-func (d *standbyDir) close() error { return d.lock.Close() }
+func (d *mirrorDir) close() error { return d.lock.Close() }
 
-func (d *standbyDir) notes() standbyNotes {
+func (d *mirrorDir) notes() mirrorNotes {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.saved
 }
 
-// update changes the notes durably. After an error, [standbyDir.notes] returns the old ones.
-func (d *standbyDir) update(change func(*standbyNotes)) error {
+// update changes the notes durably. After an error, [mirrorDir.notes] returns the old ones.
+func (d *mirrorDir) update(change func(*mirrorNotes)) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	next := d.saved
@@ -240,10 +240,10 @@ func (d *standbyDir) update(change func(*standbyNotes)) error {
 	return nil
 }
 
-func (d *standbyDir) workDir() string { return filepath.Join(d.path, incomingName) }
+func (d *mirrorDir) workDir() string { return filepath.Join(d.path, incomingName) }
 
 // clearWorkDir deletes the snapshots that a migration has left, except the named one.
-func (d *standbyDir) clearWorkDir(except string) error {
+func (d *mirrorDir) clearWorkDir(except string) error {
 	entries, err := os.ReadDir(d.workDir())
 	for _, e := range entries {
 		if strings.HasPrefix(e.Name(), snapshotPrefix) && e.Name() != except {
@@ -254,7 +254,7 @@ func (d *standbyDir) clearWorkDir(except string) error {
 }
 
 // newEarlierName returns an unused name for a copy that ends now.
-func (d *standbyDir) newEarlierName(now time.Time) string {
+func (d *mirrorDir) newEarlierName(now time.Time) string {
 	for copies := d.earlierCopies(); ; now = now.Add(time.Second) {
 		name := now.UTC().Format(earlierLayout)
 		if !slices.ContainsFunc(copies, func(path string) bool { return filepath.Base(path) == name }) {
@@ -264,7 +264,7 @@ func (d *standbyDir) newEarlierName(now time.Time) string {
 }
 
 // earlierCopies returns the paths of the copies that were set aside, oldest first.
-func (d *standbyDir) earlierCopies() (paths []string) {
+func (d *mirrorDir) earlierCopies() (paths []string) {
 	entries, _ := os.ReadDir(filepath.Join(d.path, earlierName)) // The folder may be missing.
 	for _, e := range entries {
 		paths = append(paths, filepath.Join(d.path, earlierName, e.Name()))

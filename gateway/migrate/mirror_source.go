@@ -51,7 +51,7 @@ func (c *cluster) checkSupported(ctx context.Context) error {
 }
 
 // sourceURLs returns the given URLs of the source, and then those that its members have advertised.
-func (s *Standby) sourceURLs() []string {
+func (s *Mirror) sourceURLs() []string {
 	urls := slices.Clone(s.cfg.From.URLs)
 	for _, u := range s.dir.notes().Members {
 		if !slices.Contains(urls, u) {
@@ -62,10 +62,10 @@ func (s *Standby) sourceURLs() []string {
 }
 
 // config returns the configuration of a migration from one member of the source.
-func (s *Standby) config(url string) Config {
+func (s *Mirror) config(url string) Config {
 	from := s.cfg.From
 	from.URLs = []string{url}
-	return Config{From: from, To: s.to, WorkDir: s.dir.workDir(), Clock: s.cfg.Clock, Report: s.report, standby: s}
+	return Config{From: from, To: s.to, WorkDir: s.dir.workDir(), Clock: s.cfg.Clock, Report: s.report, mirror: s}
 }
 
 // A search is the state of the attempts since the mirror last followed its source.
@@ -80,7 +80,7 @@ type search struct {
 }
 
 // followSource tries the source's members in rounds. It returns when ctx ends, or the copy cannot go on.
-func (s *Standby) followSource(ctx context.Context) error {
+func (s *Mirror) followSource(ctx context.Context) error {
 	var state search
 	for {
 		state.strangers = nil
@@ -107,7 +107,7 @@ func (s *Standby) followSource(ctx context.Context) error {
 }
 
 // tryMember follows one member of the source until that fails. It returns an error only if followSource must return.
-func (s *Standby) tryMember(ctx context.Context, url string, state *search) error {
+func (s *Mirror) tryMember(ctx context.Context, url string, state *search) error {
 	st, err := s.replaySaved(ctx)
 	if err == nil && !st.On {
 		s.Finished()
@@ -118,7 +118,7 @@ func (s *Standby) tryMember(ctx context.Context, url string, state *search) erro
 	}
 	if err == nil {
 		s.beginAttempt(url)
-		err = attempt(ctx, s.config(url), 0, state.needsSnapshot, func(ctx context.Context, m *mirror) error {
+		err = attempt(ctx, s.config(url), 0, state.needsSnapshot, func(ctx context.Context, m *migration) error {
 			state.needsSnapshot = false
 			ctx, cancel := context.WithCancelCause(ctx)
 			defer cancel(nil)
@@ -150,10 +150,10 @@ func (s *Standby) tryMember(ctx context.Context, url string, state *search) erro
 }
 
 // endCopy makes the next start set the copy aside.
-func (s *Standby) endCopy(reason error) error {
+func (s *Mirror) endCopy(reason error) error {
 	name := s.dir.newEarlierName(s.cfg.Clock.Now())
 	members := s.sourceURLs()
-	err := s.dir.update(func(n *standbyNotes) {
+	err := s.dir.update(func(n *mirrorNotes) {
 		if n.PromoteTo == 0 {
 			n.Members = members
 			n.EndReason = reason.Error()
@@ -171,7 +171,7 @@ func (s *Standby) endCopy(reason error) error {
 const maxDailyCopies = 3
 
 // ReplaceDamagedCopy makes the next start set aside a copy that cannot be opened, and reports whether it will.
-func (s *Standby) ReplaceDamagedCopy(damage error) bool {
+func (s *Mirror) ReplaceDamagedCopy(damage error) bool {
 	if n := s.dir.notes(); n.IsPromoted || n.IsEarlier || n.PromoteTo > 0 {
 		return false
 	}
@@ -184,12 +184,12 @@ func (s *Standby) ReplaceDamagedCopy(damage error) bool {
 
 // replaySaved completes the replay of a snapshot that a stop has interrupted. It needs no source, which may be gone. It
 // returns the destination's status.
-func (s *Standby) replaySaved(ctx context.Context) (*migrationpb.StatusResponse, error) {
+func (s *Mirror) replaySaved(ctx context.Context) (*migrationpb.StatusResponse, error) {
 	st, err := s.readDestination(ctx)
 	if err != nil || !st.On || st.GetSource().GetClusterId() == 0 {
 		return st, err
 	}
-	m := &mirror{cfg: s.config(""), source: st.Source, isResuming: true}
+	m := &migration{cfg: s.config(""), source: st.Source, isResuming: true}
 	ctx, m.cancel = context.WithCancel(ctx)
 	defer m.close()
 	file, _ := m.openSavedSnapshot(ctx, st.GetHeader().GetRevision())
@@ -211,7 +211,7 @@ func (s *Standby) replaySaved(ctx context.Context) (*migrationpb.StatusResponse,
 }
 
 // beginReplay copies the users of a snapshot, so that they guard its keys from the first one on. s may be nil.
-func (s *Standby) beginReplay(ctx context.Context, file *snapshot.File) error {
+func (s *Mirror) beginReplay(ctx context.Context, file *snapshot.File) error {
 	if s == nil {
 		return nil
 	}
@@ -229,7 +229,7 @@ func (s *Standby) beginReplay(ctx context.Context, file *snapshot.File) error {
 
 // followSettings copies the source's users, and learns its members. It returns when ctx ends, or if the mirror's user may
 // no longer read the users. Keys must not be copied then, because the wrong users would guard them.
-func (s *Standby) followSettings(ctx context.Context, m *mirror) error {
+func (s *Mirror) followSettings(ctx context.Context, m *migration) error {
 	for wait := settingsInterval; sleep(ctx, s.cfg.Clock, wait) == nil; {
 		err := s.copySettings(ctx, m)
 		if ctx.Err() != nil || errors.Is(err, errNotRoot) {
@@ -248,7 +248,7 @@ var errNotRoot = errors.New("the mirror must read the source's users, so --from-
 
 // copySettings makes one round of followSettings. etcd logs each question for its users, so it is asked only if its log
 // has other new entries.
-func (s *Standby) copySettings(ctx context.Context, m *mirror) error {
+func (s *Mirror) copySettings(ctx context.Context, m *migration) error {
 	before, err := m.src.maintenance.Status(ctx, &pb.StatusRequest{})
 	if err != nil || (before.RaftIndex == m.quietIndex && !m.src.runsPebbledash) {
 		return explainDenial(err)
@@ -290,7 +290,7 @@ func explainDenial(err error) error {
 }
 
 // learnMembers notes the client URLs of the source's members.
-func (s *Standby) learnMembers(ctx context.Context, m *mirror) error {
+func (s *Mirror) learnMembers(ctx context.Context, m *migration) error {
 	list, err := pb.NewClusterClient(m.src.conn).MemberList(ctx, &pb.MemberListRequest{})
 	if err != nil {
 		return err
@@ -305,7 +305,7 @@ func (s *Standby) learnMembers(ctx context.Context, m *mirror) error {
 	}
 	slices.Sort(urls)
 	if !slices.Equal(urls, s.dir.notes().Members) {
-		s.note(func(n *standbyNotes) { n.Members = urls })
+		s.note(func(n *mirrorNotes) { n.Members = urls })
 	}
 	return nil
 }

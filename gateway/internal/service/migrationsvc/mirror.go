@@ -22,8 +22,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Standby runs the migration of a mirror. The errors of its calls are gRPC's.
-type Standby interface {
+// Mirror runs the migration of a mirror. The errors of its calls are gRPC's.
+type Mirror interface {
 	Status(ctx context.Context) *migrationpb.StandbyStatus
 	Compare(ctx context.Context) (*migrationpb.Comparison, error)
 	Promote(ctx context.Context, r *migrationpb.PromoteRequest) (*migrationpb.StandbyStatus, error)
@@ -32,48 +32,48 @@ type Standby interface {
 	// IsIncomplete reports whether the keys are in a state that the source has never had.
 	IsIncomplete() bool
 	IsPromoted() bool
-	// Finished tells the Standby that "migrate finish" has ended the migration.
+	// Finished tells the Mirror that "migrate finish" has ended the migration.
 	Finished()
 }
 
-// StandbyServer serves the Standby service. Only administrators may call it.
-type StandbyServer struct {
+// MirrorServer serves the Standby service. Only administrators may call it.
+type MirrorServer struct {
 	*service.Base
 	migrationpb.UnsafeStandbyServer
-	// Standby is nil unless the member is a mirror.
-	Standby Standby
+	// Mirror is nil unless the member is a mirror.
+	Mirror Mirror
 }
 
-func (s *StandbyServer) check(ctx context.Context) error {
+func (s *MirrorServer) check(ctx context.Context) error {
 	err := s.CheckPermission(ctx, users.Admin)
-	if err == nil && s.Standby == nil {
+	if err == nil && s.Mirror == nil {
 		err = status.Error(codes.Unimplemented, "pebbledash: this member is no mirror")
 	}
 	return err
 }
 
 // Status reports how far the mirror is behind its source.
-func (s *StandbyServer) Status(ctx context.Context, _ *migrationpb.StandbyStatusRequest) (*migrationpb.StandbyStatus, error) {
+func (s *MirrorServer) Status(ctx context.Context, _ *migrationpb.StandbyStatusRequest) (*migrationpb.StandbyStatus, error) {
 	if err := s.check(ctx); err != nil {
 		return nil, err
 	}
-	return s.Standby.Status(ctx), nil
+	return s.Mirror.Status(ctx), nil
 }
 
 // Compare compares the hashes of the mirror and its source.
-func (s *StandbyServer) Compare(ctx context.Context, _ *migrationpb.CompareRequest) (*migrationpb.Comparison, error) {
+func (s *MirrorServer) Compare(ctx context.Context, _ *migrationpb.CompareRequest) (*migrationpb.Comparison, error) {
 	if err := s.check(ctx); err != nil {
 		return nil, err
 	}
-	return s.Standby.Compare(ctx)
+	return s.Mirror.Compare(ctx)
 }
 
 // Promote makes the mirror a store of its own.
-func (s *StandbyServer) Promote(ctx context.Context, r *migrationpb.PromoteRequest) (*migrationpb.StandbyStatus, error) {
+func (s *MirrorServer) Promote(ctx context.Context, r *migrationpb.PromoteRequest) (*migrationpb.StandbyStatus, error) {
 	if err := s.check(ctx); err != nil {
 		return nil, err
 	}
-	return s.Standby.Promote(ctx, r)
+	return s.Mirror.Promote(ctx, r)
 }
 
 // Reserve begins a migration that has no source yet, unless one has ever begun. It reports whether that one has ended.
@@ -96,7 +96,7 @@ func (s *Server) Reserve(ctx context.Context) (hasEnded bool, err error) {
 	if contents != "" {
 		return false, fmt.Errorf("the store is no mirror, and it has %s", contents)
 	}
-	return false, s.writeRow(ctx, m, member.MirrorOn, &migrationRecord{IsMirror: true})
+	return false, s.writeRow(ctx, m, member.MigrationOn, &migrationRecord{IsMirror: true})
 }
 
 // ReplaceUsers replaces the users and roles of a mirror.
@@ -108,7 +108,7 @@ func (s *Server) ReplaceUsers(ctx context.Context, rows []*migrationpb.Row) erro
 		return err
 	}
 	if m.running == nil {
-		return evaluate.ErrNotMirroring
+		return evaluate.ErrNotMigrating
 	}
 	return s.ImportUsers(ctx, rows)
 }

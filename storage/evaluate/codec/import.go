@@ -6,13 +6,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// Flags of a change that a migration copies from another cluster ([evaluate.MirrorChange]).
+// Flags of a change that a migration copies from another cluster ([evaluate.ImportedChange]).
 const (
 	changeDeleted = 1 << iota
 	changeFlags   = 1<<iota - 1
 )
 
-func appendMirror(b []byte, op *evaluate.Mirror) []byte {
+func appendImport(b []byte, op *evaluate.Import) []byte {
 	b = appendInt(b, op.After)
 	b = binary.AppendUvarint(b, uint64(len(op.Grants)))
 	for _, g := range op.Grants {
@@ -41,15 +41,15 @@ func appendMirror(b []byte, op *evaluate.Mirror) []byte {
 	return appendInt(b, op.Compact)
 }
 
-func (d *decoder) mirror() *evaluate.Mirror {
-	op := &evaluate.Mirror{After: d.Int()}
+func (d *decoder) importChanges() *evaluate.Import {
+	op := &evaluate.Import{After: d.Int()}
 	n := d.count(minGrant)
 	for range n {
 		op.Grants = append(grow(op.Grants, n), evaluate.LeaseGrant{ID: d.Int(), TTL: d.Int()})
 	}
-	n = d.count(minMirrorRevision)
+	n = d.count(minImportedRevision)
 	for i := 0; i < n && d.Err() == nil; i++ {
-		op.Revisions = append(grow(op.Revisions, n), d.mirrorRevision())
+		op.Revisions = append(grow(op.Revisions, n), d.importRevision())
 	}
 	n = d.count(minLease)
 	for range n {
@@ -59,12 +59,12 @@ func (d *decoder) mirror() *evaluate.Mirror {
 	return op
 }
 
-func (d *decoder) mirrorRevision() evaluate.MirrorRevision {
-	rev := evaluate.MirrorRevision{Revision: d.Int()}
-	n := d.count(minMirrorChange)
+func (d *decoder) importRevision() evaluate.ImportedRevision {
+	rev := evaluate.ImportedRevision{Revision: d.Int()}
+	n := d.count(minImportedChange)
 	for i := 0; i < n && d.Err() == nil; i++ {
 		deleted := d.flags(changeFlags)&changeDeleted != 0
-		c := evaluate.MirrorChange{Sub: d.Int(), Key: d.bytes(), Deleted: deleted}
+		c := evaluate.ImportedChange{Sub: d.Int(), Key: d.bytes(), Deleted: deleted}
 		if !deleted {
 			c.Value = d.bytes()
 			c.Create = d.Int()

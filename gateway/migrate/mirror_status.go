@@ -48,17 +48,17 @@ type position struct {
 	usersProblem, strangerProblem string
 }
 
-func (s *Standby) change(fn func(*position)) position {
+func (s *Mirror) change(fn func(*position)) position {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	fn(&s.position)
 	return s.position
 }
 
-func (s *Standby) currentPosition() position { return s.change(func(*position) {}) }
+func (s *Mirror) currentPosition() position { return s.change(func(*position) {}) }
 
 // readDestination returns the status of the member's migration, and takes the position from it.
-func (s *Standby) readDestination(ctx context.Context) (*migrationpb.StatusResponse, error) {
+func (s *Mirror) readDestination(ctx context.Context) (*migrationpb.StatusResponse, error) {
 	st, err := Status(ctx, s.to)
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the mirror's own state: %w", err)
@@ -71,11 +71,11 @@ func (s *Standby) readDestination(ctx context.Context) (*migrationpb.StatusRespo
 	return st, nil
 }
 
-func (s *Standby) beginAttempt(url string) { s.change(func(p *position) { p.url = url }) }
+func (s *Mirror) beginAttempt(url string) { s.change(func(p *position) { p.url = url }) }
 
 // beginFollowing notes that the destination is complete, and that the source continues it. It copies the users
 // before any further key. s may be nil.
-func (s *Standby) beginFollowing(ctx context.Context, m *mirror) error {
+func (s *Mirror) beginFollowing(ctx context.Context, m *migration) error {
 	if s == nil {
 		return nil
 	}
@@ -97,7 +97,7 @@ func (s *Standby) beginFollowing(ctx context.Context, m *mirror) error {
 }
 
 // sawHead notes that the source had no later revision at the given time. s may be nil.
-func (s *Standby) sawHead(at time.Time, revision int64) {
+func (s *Mirror) sawHead(at time.Time, revision int64) {
 	if s == nil {
 		return
 	}
@@ -111,7 +111,7 @@ func (s *Standby) sawHead(at time.Time, revision int64) {
 }
 
 // report is the Config.Report of a mirror.
-func (s *Standby) report(now Progress) {
+func (s *Mirror) report(now Progress) {
 	var isCopyNew, isBack, needsNote bool
 	p := s.change(func(p *position) {
 		p.revision = cmp.Or(now.Revision, p.revision)
@@ -149,13 +149,13 @@ func (s *Standby) report(now Progress) {
 	}
 }
 
-func (s *Standby) wakeWaitersLocked() {
+func (s *Mirror) wakeWaitersLocked() {
 	close(s.reached)
 	s.reached = make(chan struct{})
 }
 
 // AwaitSource waits briefly until the mirror has all that its source had at the call. It returns 0, or else the lag.
-func (s *Standby) AwaitSource(ctx context.Context) (lag time.Duration) {
+func (s *Mirror) AwaitSource(ctx context.Context) (lag time.Duration) {
 	began := s.cfg.Clock.Now()
 	timer := s.cfg.Clock.NewTimer(inStepTimeout)
 	defer timer.Stop()
@@ -183,16 +183,16 @@ func (s *Standby) AwaitSource(ctx context.Context) (lag time.Duration) {
 	return 0
 }
 
-func (s *Standby) notePosition() {
+func (s *Mirror) notePosition() {
 	p := s.currentPosition()
-	s.note(func(n *standbyNotes) {
+	s.note(func(n *mirrorNotes) {
 		n.InStepAt = p.inStepAt
 		n.SourceRevision = p.sourceRevision
 	})
 }
 
 // endAttempt notes the error of an attempt. It reports whether the mirror had stayed in step for a while before.
-func (s *Standby) endAttempt(ctx context.Context, url string, err error) (hasWorked bool) {
+func (s *Mirror) endAttempt(ctx context.Context, url string, err error) (hasWorked bool) {
 	err = fmt.Errorf("%s: %w", url, err)
 	s.change(func(p *position) {
 		hasWorked = !p.firstInStepAt.IsZero() && p.inStepAt.Sub(p.firstInStepAt) >= pollInterval
@@ -215,7 +215,7 @@ func (s *Standby) endAttempt(ctx context.Context, url string, err error) (hasWor
 }
 
 // setUsersProblem notes the result of an attempt to copy the users.
-func (s *Standby) setUsersProblem(err error) {
+func (s *Mirror) setUsersProblem(err error) {
 	text := ""
 	if err != nil {
 		text = "cannot copy the source's users: " + err.Error()
@@ -226,7 +226,7 @@ func (s *Standby) setUsersProblem(err error) {
 }
 
 // logOnce logs an error, unless one of its kind was logged since the mirror last worked.
-func (s *Standby) logOnce(message string, err error) {
+func (s *Mirror) logOnce(message string, err error) {
 	// Ports, times and revisions differ from one attempt to the next.
 	kind := strings.Join(strings.FieldsFunc(err.Error(), unicode.IsDigit), "")
 	s.mu.Lock()
@@ -241,7 +241,7 @@ func (s *Standby) logOnce(message string, err error) {
 }
 
 // Status reports how far the mirror is behind its source. It calls neither cluster.
-func (s *Standby) Status(ctx context.Context) *migrationpb.StandbyStatus {
+func (s *Mirror) Status(ctx context.Context) *migrationpb.StandbyStatus {
 	st := s.Summary()
 	if st.Revision > 1 && st.State != migrationpb.StandbyStatus_PROMOTED {
 		at, _ := s.revisionTime(ctx, st.Revision) // The time stays unknown.
@@ -251,7 +251,7 @@ func (s *Standby) Status(ctx context.Context) *migrationpb.StandbyStatus {
 }
 
 // Summary is like Status, without the time of the last change. It may be called before Start.
-func (s *Standby) Summary() *migrationpb.StandbyStatus {
+func (s *Mirror) Summary() *migrationpb.StandbyStatus {
 	p := s.currentPosition()
 	notes := s.dir.notes()
 	lag := s.cfg.Clock.Since(cmp.Or(p.inStepAt, s.startedAt))

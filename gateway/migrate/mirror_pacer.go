@@ -25,7 +25,7 @@ const (
 )
 
 // checkRoom returns an error if the given bytes would take the disk's reserve.
-func (s *Standby) checkRoom(bytes uint64) error {
+func (s *Mirror) checkRoom(bytes uint64) error {
 	left, total, isKnown, err := engine.SpaceLeft(engine.OSFS(), s.cfg.DataDir)
 	if reserve := min(total/reservedShare, reservedBytes); err == nil && isKnown && left < reserve+bytes {
 		return fmt.Errorf("the mirror needs %s free on the disk of %s; enlarge it, or delete earlier copies",
@@ -35,7 +35,7 @@ func (s *Standby) checkRoom(bytes uint64) error {
 }
 
 // checkRoomForSnapshot spares the source a snapshot that the disk has no room for. s may be nil.
-func (s *Standby) checkRoomForSnapshot(ctx context.Context, src *cluster) error {
+func (s *Mirror) checkRoomForSnapshot(ctx context.Context, src *cluster) error {
 	if s == nil {
 		return nil
 	}
@@ -47,7 +47,7 @@ func (s *Standby) checkRoomForSnapshot(ctx context.Context, src *cluster) error 
 }
 
 // beginDownload waits until the source may be asked for a snapshot. The caller must call end afterwards. s may be nil.
-func (s *Standby) beginDownload(ctx context.Context) (end func(), err error) {
+func (s *Mirror) beginDownload(ctx context.Context) (end func(), err error) {
 	if s == nil {
 		return func() {}, nil
 	}
@@ -71,7 +71,7 @@ func (s *Standby) beginDownload(ctx context.Context) (end func(), err error) {
 
 // A pacer meters data that the mirror is about to write. A nil pacer permits everything.
 type pacer struct {
-	standby *Standby
+	mirror *Mirror
 	// rate is in bytes a second, or 0.
 	rate int64
 	// unchecked is the amount of data since checkedAt.
@@ -80,11 +80,11 @@ type pacer struct {
 }
 
 // newPacer returns a pacer for a snapshot, or else for the watch, whose rate has no limit. s may be nil.
-func (s *Standby) newPacer(isSnapshot bool) *pacer {
+func (s *Mirror) newPacer(isSnapshot bool) *pacer {
 	if s == nil {
 		return nil
 	}
-	p := &pacer{standby: s, checkedAt: s.cfg.Clock.Now()}
+	p := &pacer{mirror: s, checkedAt: s.cfg.Clock.Now()}
 	if isSnapshot {
 		p.rate = s.cfg.SnapshotRate
 	}
@@ -99,7 +99,7 @@ func (p *pacer) add(ctx context.Context, bytes int, followingBytes uint64) error
 	if p.unchecked += int64(bytes); p.unchecked < paceBytes {
 		return nil
 	}
-	c := p.standby.cfg.Clock
+	c := p.mirror.cfg.Clock
 	if p.rate > 0 {
 		due := time.Duration(float64(p.unchecked) / float64(p.rate) * float64(time.Second))
 		if err := sleep(ctx, c, due-c.Since(p.checkedAt)); err != nil {
@@ -108,5 +108,5 @@ func (p *pacer) add(ctx context.Context, bytes int, followingBytes uint64) error
 	}
 	p.unchecked = 0
 	p.checkedAt = c.Now()
-	return p.standby.checkRoom(followingBytes)
+	return p.mirror.checkRoom(followingBytes)
 }

@@ -7,10 +7,10 @@ import (
 )
 
 // Describe implements prometheus.Collector. It describes nothing, because a promoted mirror has no metrics.
-func (*Standby) Describe(chan<- *prometheus.Desc) {}
+func (*Mirror) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
-func (s *Standby) Collect(to chan<- prometheus.Metric) {
+func (s *Mirror) Collect(to chan<- prometheus.Metric) {
 	st := s.Summary()
 	if st.State == migrationpb.StandbyStatus_PROMOTED {
 		return
