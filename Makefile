@@ -105,7 +105,7 @@ test-pkg: build-dev ## the short tests of some packages (PKG=./storage/mvcc TEST
 	$(TEST) -short $(TESTFLAGS) $(or $(PKG),$(error set PKG, as in make test-pkg PKG=./storage/mvcc))
 check: ## all that must pass before a merge (as root)
 	.ci/run
-nightly: ## long histories, fuzzing, mutants, grpc-go, real nodes (as root; hours)
+nightly: ## long histories, fuzzing, mutants, real nodes (as root; hours)
 	.ci/run nightly $(STEPS)
 
 # Pebble is ten times slower under the race detector. So of the packages that use it most, only the tests of concurrent
@@ -148,8 +148,6 @@ generate: ## write the generated code anew
 	gateway/operators/generate.sh
 check-generated:
 	.ci/generated
-check-api:
-	$(DEV) go run ./pkg/testing/apicheck
 # govulncheck takes the version of the standard library from the first go in PATH.
 GOVULNCHECK = PATH=$$(go env GOROOT)/bin:$$PATH $(call tool,golang.org/x/vuln/cmd/govulncheck@v1.11.0) $(VULNDB:%=-db=%)
 vulncheck: ## look for known vulnerabilities in the libraries

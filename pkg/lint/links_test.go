@@ -104,3 +104,27 @@ func linkProblem(page, link string) string {
 func anchorOf(text string) string {
 	return strings.ReplaceAll(notAnchor.ReplaceAllString(strings.ToLower(text), ""), " ", "-")
 }
+
+// TestListedPackagesExist checks the packages and types that docs/packages.md invites other programs to import.
+func TestListedPackagesExist(t *testing.T) {
+	page, err := os.ReadFile(filepath.Join(root, "docs", "packages.md"))
+	require.NoError(t, err)
+	firstCells := regexp.MustCompile("(?m)^\\| `[^|]*").FindAllString(string(page), -1)
+	require.NotEmpty(t, firstCells)
+	for _, name := range regexp.MustCompile(`[\w/.]+`).FindAllString(strings.Join(firstCells, ""), -1) {
+		require.NotContains(t, name, "internal")
+		folder, typeName, isType := strings.Cut(name, ".")
+		declaration := `(?m)^package `
+		if isType {
+			declaration = `(?m)^type ` + typeName + `\b`
+		}
+		files, err := filepath.Glob(filepath.Join(root, folder, "*.go"))
+		require.NoError(t, err)
+		isDeclared := slices.ContainsFunc(files, func(file string) bool {
+			source, err := os.ReadFile(file)
+			require.NoError(t, err)
+			return regexp.MustCompile(declaration).Match(source)
+		})
+		require.True(t, isDeclared, "docs/packages.md lists %s, which does not exist", name)
+	}
+}
