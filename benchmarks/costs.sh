@@ -19,10 +19,9 @@ share() {
 			}'
 }
 
-# The patterns are of both transports, grpc-go's first.
-calls='serverWorker|handleStream|gateway\.\(\*Server\)\.serveBatch|startAdmitted|\(\*writer\)\.Finished'
-share 'gRPC: frames and headers of requests' 'HandleStreams|\(\*conn\).read' "$calls|\(\*conn\).write"
-share 'gRPC: answers written' 'loopyWriter|\(\*conn\).write'
+calls='gateway\.\(\*Server\)\.serveBatch|startAdmitted|\(\*writer\)\.Finished'
+share 'gRPC: frames and headers of requests' '\(\*conn\).read' "$calls|\(\*conn\).write"
+share 'gRPC: answers written' '\(\*conn\).write'
 share 'calls: decoded, checked, begun, answered' "$calls" '\(\*conn\).write'
 share 'evaluation, and the way into the log' '\(\*Group\).evaluate' "$calls|LogWriter\).write|applier\)"
 share 'raft and the loop of a group' '\(\*Group\).run' "\(\*Group\).evaluate|$calls"

@@ -32,18 +32,9 @@ func limiter(t *testing.T, wait time.Duration) *admission.Limiter {
 
 // A call that exceeds the limits gets etcd's error, while exempt calls pass. Seats are released when a call
 // panics or its client cancels.
-func TestAdmit(t *testing.T) { withEachTransport(t, testAdmit) }
+func TestAdmit(t *testing.T) { withEachPath(t, testAdmit) }
 
-// withEachTransport runs test once with each transport. With grpc-go each write runs on its own goroutine; with
-// our transport it does not.
-func withEachTransport(t *testing.T, test func(*testing.T, Transport)) {
-	t.Helper()
-	for _, by := range []Transport{TransportPebbledash, TransportGRPCGo} {
-		t.Run(string(by), func(t *testing.T) { test(t, by) })
-	}
-}
-
-func testAdmit(t *testing.T, by Transport) { //nolint:thelper // It is the body of a test.
+func testAdmit(t *testing.T, choosePath func(*Server)) { //nolint:thelper // It is the body of a test.
 	store := newFakeStore()
 	enter := make(chan struct{})
 	leave := make(chan string)
@@ -54,7 +45,7 @@ func testAdmit(t *testing.T, by Transport) { //nolint:thelper // It is the body 
 		}
 		return evaluate.Result{Revision: fakeRevision}, nil
 	}
-	_, addr := serve(t, Config{Transport: by, Admission: limiter(t, 50*time.Millisecond)}, store)
+	_, addr := serve(t, Config{Admission: limiter(t, 50*time.Millisecond)}, store, choosePath)
 	kv := pb.NewKVClient(dial(t, addr))
 	put := func(ctx context.Context, ended chan<- error) {
 		_, err := kv.Put(ctx, &pb.PutRequest{Key: []byte("k")})
@@ -73,7 +64,7 @@ func testAdmit(t *testing.T, by Transport) { //nolint:thelper // It is the body 
 		require.Equal(t, why == "panic", <-ended != nil)
 	}
 	// With a longer MaxWait, a queued call is served once a seat becomes free.
-	_, addr = serve(t, Config{Transport: by, Admission: limiter(t, time.Minute)}, store)
+	_, addr = serve(t, Config{Admission: limiter(t, time.Minute)}, store, choosePath)
 	kv = pb.NewKVClient(dial(t, addr))
 	go put(testContext(t), ended)
 	<-enter

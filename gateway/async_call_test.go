@@ -104,13 +104,12 @@ func newAsyncRig(t *testing.T, cfg Config, prepare ...func(*Server)) *asyncRig {
 			s.RecordsChanged(table)
 		}
 	}, func(cfg *member.Config) { cfg.Registerer = r.registry })
-	cfg.Transport = TransportPebbledash
 	r.server = New(cfg, r.member)
 	server.Store(r.server)
 	for _, f := range prepare {
 		f(r.server)
 	}
-	r.server.grpc.(*transport.Server).HandleBatch(func(calls []*transport.Call) {
+	r.server.grpc.HandleBatch(func(calls []*transport.Call) {
 		if instead := r.serveHook.Load(); instead != nil {
 			(*instead)(calls)
 			return
@@ -182,10 +181,10 @@ func sendSampleRequests(ctx context.Context, kv pb.KVClient) (answers []string) 
 	return answers
 }
 
-// Metrics and logs of calls are the same on both transports.
+// Metrics and logs of calls are the same in a batch and on a goroutine of their own.
 func TestAsyncCallsAreMeasured(t *testing.T) {
-	seen := map[Transport]string{}
-	for _, by := range []Transport{TransportGRPCGo, TransportPebbledash} {
+	seen := map[bool]string{}
+	for _, isAsync := range []bool{false, true} {
 		reg := prometheus.NewRegistry()
 		limiter, err := admission.New(admission.Config{MaxInflight: 10, MaxMutatingInflight: 10, Registerer: reg})
 		require.NoError(t, err)
@@ -195,12 +194,12 @@ func TestAsyncCallsAreMeasured(t *testing.T) {
 			Logger: slog.New(slog.NewTextHandler(&log, nil)),
 		}
 		var kv pb.KVClient
-		if by == TransportPebbledash {
+		if isAsync {
 			r := newAsyncRig(t, cfg)
 			kv = r
 			defer r.requireAsyncCalls(t, 9)
 		} else {
-			_, addr := serve(t, cfg, openMember(t, engine.NewMem(), nil))
+			_, addr := serve(t, cfg, openMember(t, engine.NewMem(), nil), disableBatches)
 			kv = pb.NewKVClient(dial(t, addr))
 		}
 		out := strings.Join(sendSampleRequests(testContext(t), kv), "\n") + "\n"
@@ -216,9 +215,9 @@ func TestAsyncCallsAreMeasured(t *testing.T) {
 		}
 		require.Contains(t, log.String(), "slow request")
 		require.Contains(t, log.String(), "method=/etcdserverpb.KV/Put")
-		seen[by] = out
+		seen[isAsync] = out
 	}
-	require.Equal(t, seen[TransportGRPCGo], seen[TransportPebbledash])
+	require.Equal(t, seen[false], seen[true])
 }
 
 // Asynchronous calls obey alarms, quotas and permissions.

@@ -221,7 +221,7 @@ func (c *claim) closeWhenSent(codec *grpccodec.Codec, resp any, err error) (any,
 		c.Close()
 		return nil, err
 	}
-	// grpc-go frees no buffer if the connection breaks, so a timer must close the claim at the latest.
+	// The call is on a connection in memory. grpc-go frees no buffer if that breaks, so a timer must close the claim at the latest.
 	timer := time.AfterFunc(stall.DefaultBudget, c.Close)
 	return grpccodec.Encoded(append(buffers, grpccodec.NewSentinel(&codec.Buffers, func() {
 		timer.Stop()

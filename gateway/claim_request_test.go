@@ -3,7 +3,6 @@ package gateway
 import (
 	"context"
 	"fmt"
-	"net"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -23,30 +22,16 @@ const (
 	secretKey = "/registry/secrets/default/s"
 )
 
-// serveWith returns a further server for the rig's member, and a client of it.
-func (r *asyncRig) serveWith(t *testing.T, cfg Config) (*Server, pb.KVClient) {
-	t.Helper()
-	s := New(cfg, r.member)
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	served := make(chan error, 1)
-	go func() { served <- s.Serve(l) }()
-	t.Cleanup(func() {
-		r.release()
-		s.Close()
-		require.NoError(t, <-served)
-	})
-	return s, pb.NewKVClient(dial(t, l.Addr().String()))
-}
-
-// Writes behind a hung disk count whatever their size and transport, without seats, and also after their callers have left.
+// Writes behind a hung disk count whatever their size and path, without seats, and also after their callers have left.
 func TestStormLeavesMemoryToOthers(t *testing.T) {
 	const budget = 8 << 20
 	for _, valueBytes := range []int{10_000, 500_000} {
 		t.Run(fmt.Sprint(valueBytes), func(t *testing.T) {
-			withEachTransport(t, func(t *testing.T, by Transport) { //nolint:thelper // It is the body of a test.
+			withEachPath(t, func(t *testing.T, choosePath func(*Server)) { //nolint:thelper // It is the body of a test.
 				r := newAsyncRig(t, Config{})
-				s, kv := r.serveWith(t, Config{Transport: by, RequestMemoryBytes: budget, RequestTimeout: time.Hour})
+				s, addr := serve(t, Config{RequestMemoryBytes: budget, RequestTimeout: time.Hour}, r.member, choosePath)
+				t.Cleanup(r.release)
+				kv := pb.NewKVClient(dial(t, addr))
 				ctx := testContext(t)
 				r.stuck.Store(true)
 				var writers sync.WaitGroup

@@ -46,8 +46,6 @@ type Config struct {
 	MaxPendingConnections int
 	// HandshakeTimeout limits how long a connection may stay pending, that is, with its protocol still unknown.
 	HandshakeTimeout time.Duration
-	// Transport selects the implementation of gRPC. The default is TransportPebbledash.
-	Transport Transport
 	// StreamWorkers is the number of long-lived goroutines that serve calls. If it is 0, each call starts a
 	// new goroutine.
 	StreamWorkers uint32
@@ -155,15 +153,6 @@ type Config struct {
 	Clock  clock.Clock
 }
 
-// Transport names an implementation of gRPC for the client ports.
-type Transport string
-
-// TransportPebbledash selects our own gRPC server (gateway/internal/transport). TransportGRPCGo selects grpc-go.
-const (
-	TransportPebbledash Transport = "pebbledash"
-	TransportGRPCGo     Transport = "grpc-go"
-)
-
 // DefaultQuotaBytes is the default of Config.QuotaBytes. It equals etcd's default.
 const DefaultQuotaBytes = 2 << 30
 
@@ -174,7 +163,6 @@ const (
 )
 
 func (c Config) withDefaults() Config {
-	c.Transport = cmp.Or(c.Transport, TransportPebbledash)
 	c.MaxRequestBytes = cmp.Or(c.MaxRequestBytes, defaultMaxRequestBytes)
 	c.RequestMemoryBytes = min(cmp.Or(c.RequestMemoryBytes, 16<<30), math.MaxInt/8)
 	c.MaxTxnOps = cmp.Or(c.MaxTxnOps, 128)

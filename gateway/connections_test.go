@@ -71,36 +71,24 @@ func get(t *testing.T, url string, config *tls.Config) (proto, body string, err 
 	return resp.Proto, string(b), err
 }
 
-func TestOnePortForGRPCAndHTTP(t *testing.T) {
-	for _, by := range []Transport{TransportPebbledash, TransportGRPCGo} {
-		t.Run(string(by), func(t *testing.T) { testOnePort(t, by) })
-	}
-}
-
-// Both transports refuse a call with very large metadata.
 func TestLargeMetadataIsRefused(t *testing.T) {
-	for _, by := range []Transport{TransportPebbledash, TransportGRPCGo} {
-		t.Run(string(by), func(t *testing.T) {
-			_, addr := serve(t, Config{Transport: by}, newFakeStore())
-			putWith := func(metadataBytes int) error {
-				ctx := metadata.AppendToOutgoingContext(testContext(t), "padding", strings.Repeat("x", metadataBytes))
-				_, err := pb.NewKVClient(dial(t, addr)).Put(ctx, &pb.PutRequest{Key: []byte("k")})
-				return err
-			}
-			require.NoError(t, putWith(60<<10))
-			require.Error(t, putWith(70<<10))
-		})
+	_, addr := serve(t, Config{}, newFakeStore())
+	putWith := func(metadataBytes int) error {
+		ctx := metadata.AppendToOutgoingContext(testContext(t), "padding", strings.Repeat("x", metadataBytes))
+		_, err := pb.NewKVClient(dial(t, addr)).Put(ctx, &pb.PutRequest{Key: []byte("k")})
+		return err
 	}
+	require.NoError(t, putWith(60<<10))
+	require.Error(t, putWith(70<<10))
 }
 
-func testOnePort(t *testing.T, by Transport) {
-	t.Helper()
+func TestOnePortForGRPCAndHTTP(t *testing.T) {
 	serverTLS, clientTLS := newTLSConfigs(t)
 	secure := grpc.WithTransportCredentials(credentials.NewTLS(clientTLS))
 	const version = `{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}`
 
 	t.Run("plain", func(t *testing.T) {
-		_, addr := serve(t, Config{Transport: by}, newFakeStore())
+		_, addr := serve(t, Config{}, newFakeStore())
 		require.NoError(t, put(t, addr))
 		_, body, err := get(t, "http://"+addr+"/version", nil)
 		require.NoError(t, err)
@@ -115,7 +103,7 @@ func testOnePort(t *testing.T, by Transport) {
 			_, authenticated = p.AuthInfo.(credentials.TLSInfo)
 			return evaluate.Result{Revision: fakeRevision}, nil
 		}
-		_, addr := serveTLS(t, Config{Transport: by}, serverTLS, store)
+		_, addr := serveTLS(t, Config{}, serverTLS, store)
 		require.NoError(t, put(t, addr, secure))
 		require.True(t, authenticated)
 		proto, body, err := get(t, "https://"+addr+"/version", clientTLS)
@@ -134,7 +122,7 @@ func testOnePort(t *testing.T, by Transport) {
 		require.NoError(t, put(t, addr, grpc.WithTransportCredentials(credentials.NewTLS(both))))
 	})
 	t.Run("either", func(t *testing.T) {
-		s := New(Config{Transport: by}, newFakeStore())
+		s := New(Config{}, newFakeStore())
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		require.NoError(t, err)
 		served := make(chan error, 1)
@@ -156,7 +144,7 @@ func testOnePort(t *testing.T, by Transport) {
 			calls++
 			return serverTLS, nil
 		}}
-		_, addr := serveTLS(t, Config{Transport: by}, renewing, newFakeStore())
+		_, addr := serveTLS(t, Config{}, renewing, newFakeStore())
 		require.NoError(t, put(t, addr, secure))
 		proto, _, err := get(t, "https://"+addr+"/version", clientTLS)
 		require.NoError(t, err)
@@ -229,38 +217,34 @@ func TestHandshakeTimeout(t *testing.T) {
 	require.Eventually(t, func() bool { return s.mux.Connections().NumOpen() == 0 }, 20*time.Second, time.Millisecond)
 }
 
-// TestClientsOnNetHTTP checks that a client that offers both HTTP/2 and HTTP/1.1 can use gRPC, pages and
+// A client that offers both HTTP/2 and HTTP/1.1 can use gRPC, pages and
 // JSON on one connection.
-func TestClientsOnNetHTTP(t *testing.T) {
-	for _, by := range []Transport{TransportPebbledash, TransportGRPCGo} {
-		t.Run(string(by), func(t *testing.T) {
-			serverTLS, clientTLS := newTLSConfigs(t)
-			// The whitelist applies only to requests without TLS.
-			s, addr := serveTLS(t, Config{Transport: by, HostWhitelist: []string{"other"}}, serverTLS, newFakeStore())
-			client := &http.Transport{TLSClientConfig: clientTLS, ForceAttemptHTTP2: true}
-			const putK = "\x00\x00\x00\x00\x03\x0a\x01k"
-			for _, c := range []struct{ method, path, contentType, body, version, want, status string }{
-				{http.MethodGet, "/version", "", "", "", "etcdserver", ""},
-				{http.MethodPost, pb.KV_Put_FullMethodName, "application/grpc", putK, "", "\x00", "0"},
-				{http.MethodPost, pb.KV_Put_FullMethodName, "application/grpc", putK, "\xff", "", "3"},
-				{http.MethodPost, "/v3/kv/put", "application/json", `{"key":"aw=="}`, "", "revision", ""},
-			} {
-				req, err := http.NewRequestWithContext(testContext(t), c.method, "https://"+addr+c.path, strings.NewReader(c.body))
-				require.NoError(t, err)
-				req.Header.Set("Content-Type", c.contentType)
-				req.Header.Set("Client-Api-Version", c.version)
-				resp, err := client.RoundTrip(req)
-				require.NoError(t, err)
-				body, err := io.ReadAll(resp.Body)
-				require.NoError(t, err)
-				require.NoError(t, resp.Body.Close())
-				require.Equal(t, http.StatusOK, resp.StatusCode, c.path)
-				require.Contains(t, string(body), c.want)
-				require.Equal(t, c.status, resp.Header.Get("Grpc-Status")+resp.Trailer.Get("Grpc-Status"))
-				require.Equal(t, 1, s.mux.Connections().NumOpen())
-			}
-			s.Stop(testContext(t))
-			require.Eventually(t, func() bool { return s.mux.Connections().NumOpen() == 0 }, 20*time.Second, time.Millisecond)
-		})
+func TestOneConnectionForGRPCAndHTTP(t *testing.T) {
+	serverTLS, clientTLS := newTLSConfigs(t)
+	// The whitelist applies only to requests without TLS.
+	s, addr := serveTLS(t, Config{HostWhitelist: []string{"other"}}, serverTLS, newFakeStore())
+	client := &http.Transport{TLSClientConfig: clientTLS, ForceAttemptHTTP2: true}
+	const putK = "\x00\x00\x00\x00\x03\x0a\x01k"
+	for _, c := range []struct{ method, path, contentType, body, version, want, status string }{
+		{http.MethodGet, "/version", "", "", "", "etcdserver", ""},
+		{http.MethodPost, pb.KV_Put_FullMethodName, "application/grpc", putK, "", "\x00", "0"},
+		{http.MethodPost, pb.KV_Put_FullMethodName, "application/grpc", putK, "\xff", "", "3"},
+		{http.MethodPost, "/v3/kv/put", "application/json", `{"key":"aw=="}`, "", "revision", ""},
+	} {
+		req, err := http.NewRequestWithContext(testContext(t), c.method, "https://"+addr+c.path, strings.NewReader(c.body))
+		require.NoError(t, err)
+		req.Header.Set("Content-Type", c.contentType)
+		req.Header.Set("Client-Api-Version", c.version)
+		resp, err := client.RoundTrip(req)
+		require.NoError(t, err)
+		body, err := io.ReadAll(resp.Body)
+		require.NoError(t, err)
+		require.NoError(t, resp.Body.Close())
+		require.Equal(t, http.StatusOK, resp.StatusCode, c.path)
+		require.Contains(t, string(body), c.want)
+		require.Equal(t, c.status, resp.Header.Get("Grpc-Status")+resp.Trailer.Get("Grpc-Status"))
+		require.Equal(t, 1, s.mux.Connections().NumOpen())
 	}
+	s.Stop(testContext(t))
+	require.Eventually(t, func() bool { return s.mux.Connections().NumOpen() == 0 }, 20*time.Second, time.Millisecond)
 }

@@ -10,7 +10,6 @@ import (
 	"math"
 	"math/rand/v2"
 	"net"
-	"os"
 	"path/filepath"
 	"runtime"
 	"slices"
@@ -127,16 +126,12 @@ func newCrowd(t *testing.T, clients []string, plain bool) *crowd {
 		cfg.Registerer = c.metrics
 	})
 	hub.Start(m, m.Closed())
-	by := Transport(os.Getenv("PEBBLEDASH_GRPC_TRANSPORT"))
-	if by == "" {
-		by = TransportPebbledash
-	}
 	secure := &tls.Config{Certificates: []tls.Certificate{identity}, ClientCAs: authority.Anonymous().RootCAs, ClientAuth: tls.RequireAndVerifyClientCert}
 	if plain {
 		secure = nil
 	}
 	c.server, c.addr = serveTLS(t, Config{
-		Transport: by, Hub: hub, Admission: limiter, Routes: routes, Registerer: c.metrics, Gatherer: c.metrics,
+		Hub: hub, Admission: limiter, Routes: routes, Registerer: c.metrics, Gatherer: c.metrics,
 		ClientCertAuth: true, BcryptCost: bcrypt.MinCost, StreamWorkers: 16,
 		Logger: slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelError})),
 	}, secure, m)

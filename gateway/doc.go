@@ -42,7 +42,6 @@
 //	list_seats.go          the seats and the CPU slot that a list request holds until its answer is sent
 //	claim.go               a call's share of the memory for requests (gateway/internal/memory)
 //	claim_json.go          the same for the text of the JSON API
-//	claim_grpcgo.go        the same for writes that grpc-go has not received yet
 //	backstop.go            the measurement of the memory that is really used, and what happens near its limit
 //	permission.go          the identity of callers, and the login of HTTP clients
 //

@@ -39,12 +39,10 @@ func TestAnswersLikeEtcd(t *testing.T) {
 	}
 	want, err := os.ReadFile(golden)
 	require.NoError(t, err)
-	for _, by := range []Transport{TransportGRPCGo, TransportPebbledash} {
-		t.Run(string(by), func(t *testing.T) {
-			_, addr := serve(t, Config{Transport: by}, openMember(t, engine.NewMem(), nil))
-			require.Equal(t, string(want), recordTranscript(t, dial(t, addr)))
-		})
-	}
+	withEachPath(t, func(t *testing.T, choosePath func(*Server)) { //nolint:thelper // It is the body of a test.
+		_, addr := serve(t, Config{}, openMember(t, engine.NewMem(), nil), choosePath)
+		require.Equal(t, string(want), recordTranscript(t, dial(t, addr)))
+	})
 }
 
 // volatileParts matches the parts of the answers that differ from run to run.

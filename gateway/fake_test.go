@@ -1,13 +1,11 @@
 package gateway
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"io"
 	"maps"
 	"net"
-	"os"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -24,6 +22,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/internal/request"
 	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
+	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 	"github.com/pebbledash/pebbledash/gateway/serving/connmux"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/backup"
@@ -366,17 +365,19 @@ func (f *fakeStore) CompactWait(_ context.Context, rev int64) error {
 
 func (f *fakeStore) Defragment(context.Context) error { return f.compactWaitErr }
 
-// serve serves store on a loopback port until the test ends.
-func serve(tb testing.TB, cfg Config, store Store) (s *Server, addr string) {
+// serve serves store on a loopback port until the test ends. The prepare functions may change the server first.
+func serve(tb testing.TB, cfg Config, store Store, prepare ...func(*Server)) (s *Server, addr string) {
 	tb.Helper()
-	return serveTLS(tb, cfg, nil, store)
+	return serveTLS(tb, cfg, nil, store, prepare...)
 }
 
 // serveTLS is like serve, but uses a TLS listener unless config is nil.
-func serveTLS(tb testing.TB, cfg Config, config *tls.Config, store Store) (s *Server, addr string) {
+func serveTLS(tb testing.TB, cfg Config, config *tls.Config, store Store, prepare ...func(*Server)) (s *Server, addr string) {
 	tb.Helper()
-	cfg.Transport = cmp.Or(cfg.Transport, Transport(os.Getenv("PEBBLEDASH_GRPC_TRANSPORT")))
 	s = New(cfg, store)
+	for _, f := range prepare {
+		f(s)
+	}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(tb, err)
 	if config != nil {
@@ -425,3 +426,19 @@ var (
 	errAnswerTooLong = rpcerr.ErrAnswerTooLong
 	toRange          = request.ToRange
 )
+
+// withEachPath runs test twice: with calls that are served in batches, and with a goroutine for each call.
+func withEachPath(t *testing.T, test func(t *testing.T, choosePath func(*Server))) {
+	t.Helper()
+	t.Run("batches", func(t *testing.T) { test(t, func(*Server) {}) })
+	t.Run("goroutines", func(t *testing.T) { test(t, disableBatches) })
+}
+
+// disableBatches gives each call a goroutine of its own.
+func disableBatches(s *Server) {
+	s.grpc.HandleBatch(func(calls []*transport.Call) {
+		for _, call := range calls {
+			call.Serve()
+		}
+	})
+}

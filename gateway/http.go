@@ -8,16 +8,12 @@ import (
 	"net/http"
 	"net/netip"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
-	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/status"
-	"google.golang.org/grpc/tap"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"github.com/pebbledash/pebbledash/gateway/internal/service"
@@ -123,16 +119,9 @@ func (s *Server) logHTTPPanic(r *http.Request) {
 	}
 }
 
-const grpcContentType = "application/grpc"
-
 // serveHTTP serves the HTTP requests of the client ports.
 func (s *Server) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	defer s.logHTTPPanic(r)
-	forwardsGRPC := s.cfg.Transport == TransportGRPCGo && !s.cfg.SplitHTTP
-	if forwardsGRPC && r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), grpcContentType) {
-		s.serveGRPCOverHTTP(w, r)
-		return
-	}
 	jsonapi.ResolveAlias(r)
 	if !s.access.CheckHost(w, r) {
 		return
@@ -149,24 +138,6 @@ func (s *Server) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	if s.access.CheckOrigin(w, r) {
 		s.clientPages.ServeHTTP(w, r)
 	}
-}
-
-// serveGRPCOverHTTP serves a gRPC call on a connection that connmux has given to net/http.
-func (s *Server) serveGRPCOverHTTP(w http.ResponseWriter, r *http.Request) {
-	// grpc-go's ServeHTTP does not run Server.tap, the check that every call must pass first. So run it here.
-	md := metadata.MD{}
-	for name, values := range r.Header {
-		md.Set(name, values...)
-	}
-	if _, err := s.tap(r.Context(), &tap.Info{FullMethodName: r.URL.Path, Header: md}); err != nil {
-		w.Header().Set("Content-Type", grpcContentType)
-		w.Header().Set("Grpc-Status", strconv.Itoa(int(status.Code(err))))
-		w.Header().Set("Grpc-Message", status.Convert(err).Message())
-		return
-	}
-	// Use s.inner instead of the main gRPC server. The main server is stopped with GracefulStop, which cannot drain a
-	// ServeHTTP call.
-	s.inner.ServeHTTP(w, r)
 }
 
 // ignoresCommonName reports whether r is a JSON request whose client certificate has a common name. Over gRPC that name

@@ -28,7 +28,7 @@ func TestKeyListIsReadOnce(t *testing.T) {
 	}
 	l, err := admission.New(admission.Config{MaxInflight: 16})
 	require.NoError(t, err)
-	s, addr := serve(t, Config{Admission: l, Transport: TransportPebbledash, RequestMemoryBytes: budget}, store)
+	s, addr := serve(t, Config{Admission: l, RequestMemoryBytes: budget}, store)
 	kv := pb.NewKVClient(dial(t, addr))
 	all := &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b"), KeysOnly: true}
 	want := &pb.RangeResponse{Header: s.Header(fakeRevision), Kvs: kvs, More: true, Count: int64(len(kvs)) + 5}

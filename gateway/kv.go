@@ -19,7 +19,7 @@ type kvServer struct {
 	buffers         *bufferpool.Pool
 }
 
-// Put writes one key. With the default transport, [Server.serveBatch] serves an ordinary put or transaction instead.
+// Put writes one key. [Server.serveBatch] serves an ordinary put or transaction instead.
 func (s *kvServer) Put(ctx context.Context, r *pb.PutRequest) (*pb.PutResponse, error) {
 	return typed[*pb.PutResponse](s.writer.write(ctx, r))
 }

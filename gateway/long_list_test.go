@@ -68,7 +68,7 @@ func TestLongLists(t *testing.T) {
 	store := longStore(kvs)
 	l, err := admission.New(admission.Config{MaxInflight: 16})
 	require.NoError(t, err)
-	s, addr := serve(t, Config{Admission: l, Transport: TransportPebbledash}, store)
+	s, addr := serve(t, Config{Admission: l}, store)
 	kv := pb.NewKVClient(dial(t, addr))
 	all := &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b")}
 	want := &pb.RangeResponse{Header: s.Header(fakeRevision), Kvs: kvs, More: true, Count: int64(len(kvs)) + 5}
@@ -125,7 +125,7 @@ func TestLongListIsEmpty(t *testing.T) {
 	}
 	l, err := admission.New(admission.Config{MaxInflight: 16})
 	require.NoError(t, err)
-	s, addr := serve(t, Config{Admission: l, Transport: TransportPebbledash}, store)
+	s, addr := serve(t, Config{Admission: l}, store)
 	got, err := pb.NewKVClient(dial(t, addr)).Range(testContext(t), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b")})
 	require.NoError(t, err)
 	require.EqualValues(t, 1, store.streams.Load())
@@ -138,7 +138,7 @@ func TestPaddingFits(t *testing.T) {
 	store := longStore(kvs)
 	l, err := admission.New(admission.Config{MaxInflight: 16})
 	require.NoError(t, err)
-	s, addr := serve(t, Config{Admission: l, Transport: TransportPebbledash}, store)
+	s, addr := serve(t, Config{Admission: l}, store)
 	want := &pb.RangeResponse{Header: s.Header(fakeRevision), Kvs: kvs, More: true, Count: int64(len(kvs)) + 5}
 	kvs[0].Value = kvs[0].Value[proto.Size(want)-grpcDefaultLimit:]
 	require.Equal(t, grpcDefaultLimit, proto.Size(want))
@@ -160,7 +160,7 @@ func TestUnreadLongListIsAborted(t *testing.T) {
 	manual := clock.NewManual(time.Unix(1, 0))
 	l, err := admission.New(admission.Config{MaxInflight: 16})
 	require.NoError(t, err)
-	s, addr := serve(t, Config{Admission: l, Clock: manual, Transport: TransportPebbledash}, store)
+	s, addr := serve(t, Config{Admission: l, Clock: manual}, store)
 	conn := dial(t, addr)
 	stream, err := conn.NewStream(testContext(t), &grpc.StreamDesc{ServerStreams: true}, pb.KV_Range_FullMethodName)
 	require.NoError(t, err)
@@ -198,7 +198,7 @@ func TestUnreadListsUseBoundedMemory(t *testing.T) {
 	}
 	l, err := admission.New(admission.Config{MaxInflight: admission.DefaultMaxInflight})
 	require.NoError(t, err)
-	_, addr := serve(t, Config{Admission: l, Clock: manual, Transport: TransportPebbledash}, store)
+	_, addr := serve(t, Config{Admission: l, Clock: manual}, store)
 	heap := func() int64 {
 		runtime.GC()
 		runtime.GC()
@@ -248,7 +248,7 @@ func TestCorruptAlarmBeforeListIsRead(t *testing.T) {
 				return nil
 			}
 			store.leader.Store(fakeMember)
-			s, addr := serve(t, Config{Admission: l, Transport: TransportPebbledash}, store)
+			s, addr := serve(t, Config{Admission: l}, store)
 			servers <- s
 			_, err = pb.NewKVClient(dial(t, addr)).Range(testContext(t), all)
 			requireRPC(t, rpctypes.ErrGRPCCorrupt, err)

@@ -17,6 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/service"
+	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 	"github.com/pebbledash/pebbledash/gateway/internal/users"
 	"github.com/pebbledash/pebbledash/pkg/entrance"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -171,7 +172,7 @@ func newServerMetrics(cfg *Config, c *grpccodec.Codec, conns *entrance.Limiter, 
 }
 
 // addMethods creates the counters of every method that g serves.
-func (m *serverMetrics) addMethods(cfg *Config, g grpcServer) {
+func (m *serverMetrics) addMethods(cfg *Config, g *transport.Server) {
 	auto := promauto.With(cfg.Registerer)
 	labels := []string{"grpc_type", "grpc_service", "grpc_method"}
 	vec := func(name, help string, labels ...string) *prometheus.CounterVec {

@@ -43,7 +43,7 @@ func TestSlowReadDoesNotHoldEarlierSeat(t *testing.T) {
 	var together []*transport.Call
 	served := make(chan struct{})
 	came := make(chan struct{}, 3)
-	r.server.grpc.(*transport.Server).HandleBatch(func(calls []*transport.Call) {
+	r.server.grpc.HandleBatch(func(calls []*transport.Call) {
 		mu.Lock()
 		if together = append(together, calls...); len(together) == 3 {
 			r.server.serveBatch(together)

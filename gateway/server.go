@@ -42,9 +42,6 @@ const (
 	connWindow   = 4 << 20
 	// loopbackWindow is small, because no claim covers what waits in it for a slow client of the JSON API.
 	loopbackWindow = 64 << 10
-	// maxHeaderBytes limits the size of a call's headers when grpc-go serves clients. gateway/internal/transport has the same
-	// limit.
-	maxHeaderBytes = 64 << 10
 )
 
 // Server serves etcd's protocol from a Store. It accepts calls, intercepts them, and passes them to the services.
@@ -56,10 +53,10 @@ type Server struct {
 
 	mux *connmux.Mux
 	// grpc serves clients.
-	grpc grpcServer
-	// inner serves the calls that the server makes to itself, and gRPC calls that arrive through net/http. It has no
-	// limit on concurrent streams, so that calls waiting in etcd's Lock API cannot block other calls. This is safe,
-	// because each call stems from a client's request, and those requests are limited.
+	grpc *transport.Server
+	// inner serves the calls that the server makes to itself. It has no limit on concurrent streams, so that calls
+	// waiting in etcd's Lock API cannot block other calls. This is safe, because each call stems from a client's
+	// request, and those requests are limited.
 	inner    *grpc.Server
 	loopback *loopback.Loopback
 	// destination is nil unless the member is a mirror.
@@ -122,7 +119,7 @@ func New(cfg Config, store Store) *Server {
 		grpc.WithStaticStreamWindowSize(loopbackWindow), grpc.WithStaticConnWindowSize(connWindow))
 	s.Users = newAuthority(&cfg, store, s.Stopping)
 	s.mux = connmux.New(connmux.Config{
-		OnlyGRPC: cfg.Transport == TransportGRPCGo, MaxConnections: cfg.MaxConnections, MaxPending: cfg.MaxPendingConnections,
+		MaxConnections: cfg.MaxConnections, MaxPending: cfg.MaxPendingConnections,
 		IsSplit: cfg.SplitHTTP, Logger: cfg.Logger, Clock: cfg.Clock,
 	})
 	s.metrics = newServerMetrics(&cfg, s.codec, s.mux.Connections(), s.Users)
@@ -137,9 +134,7 @@ func New(cfg Config, store Store) *Server {
 	}
 	s.registerServices()
 	s.metrics.addMethods(&cfg, s.grpc)
-	if t, ok := s.grpc.(*transport.Server); ok {
-		s.enableAsync(t)
-	}
+	s.enableAsync(s.grpc)
 	if cfg.MemoryLimitBytes > 0 {
 		stop := &backstop{serviceBase: s.serviceBase, measure: memory.ReadUsage, shed: s.grpc.Shed}
 		s.background.Go(func() { stop.run(s.lifetime) })
@@ -160,21 +155,7 @@ func New(cfg Config, store Store) *Server {
 	return s
 }
 
-// grpcServer is a *transport.Server or a *grpcGoServer.
-type grpcServer interface {
-	grpc.ServiceRegistrar
-	GetServiceInfo() map[string]grpc.ServiceInfo
-	Serve(l net.Listener) error
-	// Shed ends calls that hold about the given bytes.
-	Shed(bytes int)
-	GracefulStop()
-	Stop()
-}
-
-func (s *Server) newGRPCServer() grpcServer {
-	if s.cfg.Transport == TransportGRPCGo {
-		return s.newGRPCGoServer()
-	}
+func (s *Server) newGRPCServer() *transport.Server {
 	var plainHTTP http.Handler
 	if !s.cfg.SplitHTTP {
 		plainHTTP = http.HandlerFunc(s.serveHTTP)
@@ -202,7 +183,7 @@ func (s *Server) newGRPCServer() grpcServer {
 	})
 }
 
-// options returns the options that all grpc-go servers share.
+// options returns the options of the grpc-go servers, which serve only connections in memory.
 func (s *Server) options(creds credentials.TransportCredentials) []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.Creds(creds),

@@ -161,15 +161,15 @@ func TestSpans(t *testing.T) {
 }
 
 // TestSpanOfQueue makes a write wait for the only seat.
-func TestSpanOfQueue(t *testing.T) { withEachTransport(t, testSpanOfQueue) }
+func TestSpanOfQueue(t *testing.T) { withEachPath(t, testSpanOfQueue) }
 
-func testSpanOfQueue(t *testing.T, by Transport) { //nolint:thelper // It is the body of a test.
+func testSpanOfQueue(t *testing.T, choosePath func(*Server)) { //nolint:thelper // It is the body of a test.
 	r, provider := recorder()
 	store := newFakeStore()
 	reg := prometheus.NewRegistry()
 	limits, err := admission.New(admission.Config{MaxInflight: 2, MaxMutatingInflight: 2, Registerer: reg})
 	require.NoError(t, err)
-	_, addr := serve(t, Config{Transport: by, TracerProvider: provider, TracesPerMillion: million, Admission: limits}, store)
+	_, addr := serve(t, Config{TracerProvider: provider, TracesPerMillion: million, Admission: limits}, store, choosePath)
 	kv := pb.NewKVClient(dial(t, addr))
 
 	release := make(chan struct{})

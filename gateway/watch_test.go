@@ -115,26 +115,22 @@ func (w *watchRig) expectProgress(revision int64) {
 
 // A client that sends many requests and then half-closes the stream still gets events. All messages are counted.
 func TestWatchHalfClosed(t *testing.T) {
-	for _, by := range []Transport{TransportPebbledash, TransportGRPCGo} {
-		t.Run(string(by), func(t *testing.T) {
-			w := serveWatch(t, Config{Transport: by})
-			const watches = 40 // This is more than a stream buffers.
-			for i := range watches {
-				w.send(&pb.WatchCreateRequest{Key: fmt.Append(nil, i)})
-			}
-			for i := range watches {
-				require.EqualValues(t, i, w.next().WatchId)
-			}
-			// Only the grpc-go transport needs an extra goroutine to receive the watch requests.
-			var goroutines strings.Builder
-			require.NoError(t, pprof.Lookup("goroutine").WriteTo(&goroutines, 1))
-			require.Equal(t, by == TransportGRPCGo, strings.Contains(goroutines.String(), "(*watchStream).receive"))
-			require.NoError(t, w.stream.CloseSend())
-			w.store.put(nil, "0")
-			require.Len(t, w.next().Events, 1)
-			require.InDelta(t, watches, testutil.ToFloat64(w.server.metrics.methods[pb.Watch_Watch_FullMethodName].received), 0)
-		})
+	w := serveWatch(t, Config{})
+	const watches = 40 // This is more than a stream buffers.
+	for i := range watches {
+		w.send(&pb.WatchCreateRequest{Key: fmt.Append(nil, i)})
 	}
+	for i := range watches {
+		require.EqualValues(t, i, w.next().WatchId)
+	}
+	// A stream needs no extra goroutine to receive the watch requests.
+	var goroutines strings.Builder
+	require.NoError(t, pprof.Lookup("goroutine").WriteTo(&goroutines, 1))
+	require.NotContains(t, goroutines.String(), "(*watchStream).receive")
+	require.NoError(t, w.stream.CloseSend())
+	w.store.put(nil, "0")
+	require.Len(t, w.next().Events, 1)
+	require.InDelta(t, watches, testutil.ToFloat64(w.server.metrics.methods[pb.Watch_Watch_FullMethodName].received), 0)
 }
 
 func TestStopEndsWatch(t *testing.T) {

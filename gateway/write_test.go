@@ -19,27 +19,25 @@ func BenchmarkWrite(b *testing.B) {
 	put := kvreq.PutOf("k")
 	txn := kvreq.KubeTxn("k", 0)
 	txn.Compare[0].Result = pb.Compare_NOT_EQUAL
-	for _, transport := range []Transport{TransportPebbledash, TransportGRPCGo} {
-		for _, seats := range []int{200, 4} {
-			limiter, err := admission.New(admission.Config{MaxMutatingInflight: seats})
-			require.NoError(b, err)
-			_, addr := serve(b, Config{Transport: transport, Admission: limiter}, openMember(b, engine.NewMem(), nil))
-			kv := pb.NewKVClient(dial(b, addr))
-			run := func(verb string, send func(context.Context) error) {
-				b.Run(fmt.Sprintf("%s/seats=%d/%s", transport, seats, verb), func(b *testing.B) {
-					b.ReportAllocs()
-					b.SetParallelism(16)
-					b.RunParallel(func(next *testing.PB) {
-						for next.Next() {
-							if err := send(b.Context()); err != nil {
-								b.Error(err)
-							}
+	for _, seats := range []int{200, 4} {
+		limiter, err := admission.New(admission.Config{MaxMutatingInflight: seats})
+		require.NoError(b, err)
+		_, addr := serve(b, Config{Admission: limiter}, openMember(b, engine.NewMem(), nil))
+		kv := pb.NewKVClient(dial(b, addr))
+		run := func(verb string, send func(context.Context) error) {
+			b.Run(fmt.Sprintf("seats=%d/%s", seats, verb), func(b *testing.B) {
+				b.ReportAllocs()
+				b.SetParallelism(16)
+				b.RunParallel(func(next *testing.PB) {
+					for next.Next() {
+						if err := send(b.Context()); err != nil {
+							b.Error(err)
 						}
-					})
+					}
 				})
-			}
-			run("put", func(ctx context.Context) error { _, err := kv.Put(ctx, put); return err })
-			run("txn", func(ctx context.Context) error { _, err := kv.Txn(ctx, txn); return err })
+			})
 		}
+		run("put", func(ctx context.Context) error { _, err := kv.Put(ctx, put); return err })
+		run("txn", func(ctx context.Context) error { _, err := kv.Txn(ctx, txn); return err })
 	}
 }

@@ -278,7 +278,6 @@ func (s *memberServer) gatewayConfig(ver string, limits *admission.Limiter, toke
 		GroupQuotaBytes:       c.GroupQuotaBytes,
 		MaxConcurrentStreams:  c.MaxConcurrentStreams,
 		StreamWorkers:         streamWorkers,
-		Transport:             gateway.Transport(c.GRPCTransport),
 		ProductVersion:        ver,
 		KeepaliveMinTime:      c.KeepAlive.MinTime,
 		KeepaliveInterval:     c.KeepAlive.Interval,

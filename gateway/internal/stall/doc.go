@@ -1,6 +1,6 @@
 // Package stall ends calls whose clients have stopped reading or sending. A list, a backup or a large watch response
 // pins memory or an old state of the store, so the server limits how long it waits for the client. Package gateway and
-// the Watch service use it, with either transport.
+// the Watch service use it.
 //
 // # Invariants
 //

@@ -1,6 +1,6 @@
 // Package transport is a gRPC server with its own HTTP/2 implementation. Package gateway serves the client ports with
-// it, unless --grpc-transport=grpc-go is set. A [Server] registers generated services as grpc.Server does, and gives
-// handlers the same contexts, streams, interceptors and errors. Requests other than gRPC go to an http.Handler.
+// it. A [Server] registers generated services as grpc.Server does, and gives handlers the same contexts, streams,
+// interceptors and errors. Requests other than gRPC go to an http.Handler.
 // gateway/serving/connmux does the TLS handshake, and diverts connections that are not HTTP/2.
 //
 // # Why

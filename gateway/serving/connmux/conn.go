@@ -3,7 +3,6 @@ package connmux
 import (
 	"bytes"
 	"crypto/tls"
-	"io"
 	"net"
 	"time"
 
@@ -27,8 +26,6 @@ type conn struct {
 	peeked []byte
 	// passedToHTTP is set once the HTTP server has the connection. Only the handshake's goroutine uses this field.
 	passedToHTTP bool
-	// offersBoth is set if the client offered both HTTP/2 and HTTP/1.1 in the TLS handshake.
-	offersBoth bool
 }
 
 // sniff reports whether the client starts with the HTTP/2 preface. It stops reading at the first mismatch.
@@ -113,15 +110,3 @@ type secureHTTPConn struct {
 
 // ConnectionState lets net/http choose the protocol, and fill in Request.TLS.
 func (c *secureHTTPConn) ConnectionState() tls.ConnectionState { return c.tls.ConnectionState() }
-
-// closableConn is a connection whose local address is an [io.Closer] that closes it. grpc-go gives a handler no other way
-// to free the messages that its client does not read.
-type closableConn struct{ *conn }
-
-// LocalAddr implements net.Conn.
-func (c closableConn) LocalAddr() net.Addr {
-	return struct {
-		net.Addr
-		io.Closer
-	}{c.conn.LocalAddr(), c.conn}
-}

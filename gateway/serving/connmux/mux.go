@@ -30,8 +30,6 @@ var (
 
 // Config configures a Mux.
 type Config struct {
-	// OnlyGRPC is set if the gRPC server can serve only gRPC calls, and no other HTTP requests.
-	OnlyGRPC bool
 	// IsSplit is set if each listener serves either gRPC or HTTP. See [Mux.HTTPOnlyListener].
 	IsSplit bool
 	// MaxConnections limits the connections across all listeners. MaxPending limits the connections whose protocol is
@@ -52,8 +50,7 @@ type Mux struct {
 	// handshakeLogThrottle limits the rate of log messages about unsuccessful handshakes.
 	handshakeLogThrottle throttle.Throttle
 
-	onlyGRPC bool
-	isSplit  bool
+	isSplit bool
 
 	// limiter tracks all connections, including those in their handshake. [Mux.Close] uses it to abort the handshakes,
 	// so that they cannot delay gRPC's shutdown.
@@ -67,7 +64,6 @@ func New(cfg Config) *Mux {
 	return &Mux{
 		http:     make(chan net.Conn),
 		stopping: make(chan struct{}),
-		onlyGRPC: cfg.OnlyGRPC,
 		isSplit:  cfg.IsSplit,
 		log:      cfg.Logger,
 		clock:    cfg.Clock,
@@ -118,8 +114,7 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 		}
 	}
 	// net/http speaks HTTP/2 only after TLS has negotiated it.
-	isForHTTP2 := c.isHTTPOnly && t != nil && t.ConnectionState().NegotiatedProtocol == "h2"
-	if isForHTTP2 || (c.offersBoth && m.onlyGRPC && !m.isSplit) {
+	if c.isHTTPOnly && t != nil && t.ConnectionState().NegotiatedProtocol == "h2" {
 		return nil, nil, m.passToHTTP(c, t)
 	}
 
@@ -130,9 +125,6 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 	if m.isSplit && isGRPC == c.isHTTPOnly {
 		m.logWrongPort(c)
 		return nil, nil, errWrongPort
-	}
-	if isGRPC && m.onlyGRPC {
-		return closableConn{c}, info, nil
 	}
 	if isGRPC {
 		return c, info, nil

@@ -24,8 +24,8 @@ func ServerTLS(base *tls.Config) *tls.Config {
 		// If the client offers both HTTP/1.1 and HTTP/2, the choice depends on the listener. A Mux chooses HTTP/2,
 		// because the client may want to use gRPC. Other listeners choose HTTP/1.1.
 		wantsHTTP1 := slices.Contains(hello.SupportedProtos, "http/1.1")
-		if c, ok := hello.Context().Value(connKey{}).(*conn); ok && slices.Contains(hello.SupportedProtos, "h2") {
-			c.offersBoth, wantsHTTP1 = wantsHTTP1, false
+		if _, ok := hello.Context().Value(connKey{}).(*conn); ok && slices.Contains(hello.SupportedProtos, "h2") {
+			wantsHTTP1 = false
 		}
 		if base.GetConfigForClient != nil {
 			c, err := base.GetConfigForClient(hello)

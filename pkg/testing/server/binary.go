@@ -17,8 +17,6 @@ const (
 	BinaryVariable = "PEBBLEDASH_BINARY"
 	// TargetVariable is the environment variable that selects "pebbledash" (the default) or "etcd".
 	TargetVariable = "PEBBLEDASH_CONFORMANCE_TARGET"
-	// TransportVariable sets the members' --grpc-transport. etcd ignores it.
-	TransportVariable = "PEBBLEDASH_GRPC_TRANSPORT"
 )
 
 // Target identifies the program under test: Pebbledash or etcd.

@@ -102,9 +102,6 @@ func (c *Config) environ() []string {
 			env = append(env, kv)
 		}
 	}
-	if transport := os.Getenv(TransportVariable); transport != "" {
-		env = append(env, "ETCD_GRPC_TRANSPORT="+transport)
-	}
 	return append(env, c.Env...)
 }
 

@@ -36,14 +36,7 @@ type ClientOptions struct {
 	WatchProgressInterval time.Duration
 	ListenHTTPURLs        URLs
 	SlowRequest           time.Duration
-	GRPCTransport         string
 }
-
-// The values of --grpc-transport. Package gateway defines the same values.
-const (
-	transportPebbledash = "pebbledash"
-	transportGRPCGo     = "grpc-go"
-)
 
 func newClientOptions() *ClientOptions {
 	return &ClientOptions{
@@ -55,7 +48,6 @@ func newClientOptions() *ClientOptions {
 		KeepAlive:             defaultKeepAlive(),
 		WatchProgressInterval: 10 * time.Minute,
 		SlowRequest:           300 * time.Millisecond,
-		GRPCTransport:         transportPebbledash,
 	}
 }
 
@@ -81,8 +73,6 @@ func (o *ClientOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.DurationVar(&o.KeepAlive.Timeout, "grpc-keepalive-timeout", o.KeepAlive.Timeout,
 		"Time to wait for the answer to a keepalive ping before the client is disconnected. "+
 			"0 resets this flag and --grpc-keepalive-interval to their defaults.")
-	fs.StringVar(&o.GRPCTransport, "grpc-transport", o.GRPCTransport,
-		"gRPC implementation that serves clients: \"pebbledash\" or \"grpc-go\". grpc-go uses more CPU.")
 	fs.DurationVar(&o.WatchProgressInterval, "watch-progress-notify-interval", o.WatchProgressInterval,
 		"Interval of progress notifications on idle watches; at least 100ms.")
 }
@@ -121,9 +111,6 @@ func (o *ClientOptions) Validate() []error {
 	errs = append(errs, o.AdvertiseURLs.checkAdvertised("advertise-client-urls")...)
 	errs = append(errs, checkRange("max-request-bytes", o.MaxRequestBytes, 1, maxMaxRequestBytes)...)
 	errs = append(errs, checkRange("max-txn-ops", o.MaxTxnOps, 1, math.MaxInt32)...)
-	if o.GRPCTransport != transportPebbledash && o.GRPCTransport != transportGRPCGo {
-		errs = append(errs, fmt.Errorf("--grpc-transport must be %s or %s, not %q", transportPebbledash, transportGRPCGo, o.GRPCTransport))
-	}
 	for _, d := range []struct {
 		flag  string
 		value time.Duration
@@ -180,7 +167,6 @@ func (o *ClientOptions) applyTo(c *CompletedConfig) {
 	c.ListenClientURLs = append(o.ListenURLs.list(), o.ListenHTTPURLs.list()...)
 	c.ListenClientHTTPURLs = o.ListenHTTPURLs.list()
 	c.SlowRequest = o.SlowRequest
-	c.GRPCTransport = o.GRPCTransport
 	c.AdvertiseClientURLs = o.AdvertiseURLs.list()
 	c.MaxRequestBytes = int(o.MaxRequestBytes)
 	c.MaxTxnOps = int(o.MaxTxnOps)

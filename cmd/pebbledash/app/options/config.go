@@ -102,8 +102,6 @@ type CompletedConfig struct {
 	// MaxConcurrentStreams limits the number of concurrent streams on one connection.
 	MaxConcurrentStreams uint32
 	KeepAlive            KeepAliveConfig
-	// GRPCTransport selects the gRPC implementation that serves clients.
-	GRPCTransport string
 	// WatchProgressNotifyInterval is the interval of progress notifications on idle watches.
 	WatchProgressNotifyInterval time.Duration
 

@@ -9,12 +9,11 @@ import (
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/flagforms"
 )
 
-// noopFlag is a flag of etcd that has no effect here. It is accepted so that existing etcd configurations still
-// work.
+// noopFlag is a flag that has no effect. It is accepted so that existing configurations, mostly those of etcd, still work.
 type noopFlag struct {
 	name string
-	// etcdDefault is etcd's default value. Its Go type determines the type of the flag.
-	etcdDefault any
+	// defaultValue is the flag's default, which is etcd's for a flag of etcd. Its Go type determines the type of the flag.
+	defaultValue any
 	// reason explains why the flag has no effect. In messages, this text follows a colon.
 	reason string
 }
@@ -26,31 +25,32 @@ const (
 
 // noopFlags is sorted by name.
 var noopFlags = []noopFlag{
-	{name: "backend-batch-interval", etcdDefault: time.Duration(0), reason: whyBolt},
-	{name: "backend-batch-limit", etcdDefault: 0, reason: whyBolt},
-	{name: "backend-bbolt-freelist-type", etcdDefault: "map", reason: whyBolt},
-	{name: "bootstrap-defrag-threshold-megabytes", etcdDefault: uint(0), reason: "there is nothing to defragment"},
-	{name: "compaction-batch-limit", etcdDefault: 1000, reason: "a compaction deletes in the background, and chooses its own batch size"},
-	{name: "compaction-sleep-interval", etcdDefault: 10 * time.Millisecond, reason: "compaction runs in the background " +
+	{name: "backend-batch-interval", defaultValue: time.Duration(0), reason: whyBolt},
+	{name: "backend-batch-limit", defaultValue: 0, reason: whyBolt},
+	{name: "backend-bbolt-freelist-type", defaultValue: "map", reason: whyBolt},
+	{name: "bootstrap-defrag-threshold-megabytes", defaultValue: uint(0), reason: "there is nothing to defragment"},
+	{name: "compaction-batch-limit", defaultValue: 1000, reason: "a compaction deletes in the background, and chooses its own batch size"},
+	{name: "compaction-sleep-interval", defaultValue: 10 * time.Millisecond, reason: "compaction runs in the background " +
 		"and gives priority to requests"},
-	{name: "discovery-fallback", etcdDefault: "exit", reason: "it applies only to --discovery, which is not supported"},
-	{name: "discovery-proxy", etcdDefault: "", reason: "it applies only to --discovery, which is not supported"},
-	{name: "downgrade-check-time", etcdDefault: 5 * time.Second, reason: "the store is not downgraded in place"},
-	{name: "max-snapshots", etcdDefault: uint(5), reason: "there are no snapshot files"},
-	{name: "max-wals", etcdDefault: uint(5), reason: "--snapshot-count decides when a log is truncated"},
-	{name: "memory-mlock", etcdDefault: false, reason: "no data file is mapped into memory"},
-	{name: "raft-read-timeout", etcdDefault: 5 * time.Second, reason: whyPeers},
-	{name: "raft-write-timeout", etcdDefault: 5 * time.Second, reason: whyPeers},
-	{name: "socket-reuse-address", etcdDefault: false, reason: "Go sets this option on every listener"},
-	{name: "socket-reuse-port", etcdDefault: false, reason: "a second process cannot open the data directory"},
-	{name: "unsafe-no-fsync", etcdDefault: false, reason: "acknowledged writes are always durable"},
-	{name: "v2-deprecation", etcdDefault: "write-only", reason: "there is no v2 store"},
+	{name: "discovery-fallback", defaultValue: "exit", reason: "it applies only to --discovery, which is not supported"},
+	{name: "discovery-proxy", defaultValue: "", reason: "it applies only to --discovery, which is not supported"},
+	{name: "downgrade-check-time", defaultValue: 5 * time.Second, reason: "the store is not downgraded in place"},
+	{name: "grpc-transport", defaultValue: "pebbledash", reason: "there is one gRPC server"},
+	{name: "max-snapshots", defaultValue: uint(5), reason: "there are no snapshot files"},
+	{name: "max-wals", defaultValue: uint(5), reason: "--snapshot-count decides when a log is truncated"},
+	{name: "memory-mlock", defaultValue: false, reason: "no data file is mapped into memory"},
+	{name: "raft-read-timeout", defaultValue: 5 * time.Second, reason: whyPeers},
+	{name: "raft-write-timeout", defaultValue: 5 * time.Second, reason: whyPeers},
+	{name: "socket-reuse-address", defaultValue: false, reason: "Go sets this option on every listener"},
+	{name: "socket-reuse-port", defaultValue: false, reason: "a second process cannot open the data directory"},
+	{name: "unsafe-no-fsync", defaultValue: false, reason: "acknowledged writes are always durable"},
+	{name: "v2-deprecation", defaultValue: "write-only", reason: "there is no v2 store"},
 
-	{name: "warning-apply-duration", etcdDefault: 100 * time.Millisecond, reason: "use " +
+	{name: "warning-apply-duration", defaultValue: 100 * time.Millisecond, reason: "use " +
 		"--warning-unary-request-duration to log slow requests"},
 }
 
-// NoopOptions holds the values of the etcd flags that are accepted but have no effect. [noopFlags] lists those flags.
+// NoopOptions holds the values of the flags that are accepted but have no effect. [noopFlags] lists those flags.
 type NoopOptions struct {
 	// fs is nil if AddFlags was not called.
 	fs *pflag.FlagSet
@@ -61,7 +61,7 @@ func (o *NoopOptions) AddFlags(fs *pflag.FlagSet) {
 	o.fs = fs
 	for _, f := range noopFlags {
 		usage := "No effect: " + f.reason + "."
-		switch standard := f.etcdDefault.(type) {
+		switch standard := f.defaultValue.(type) {
 		case bool:
 			fs.Bool(f.name, standard, usage)
 		case int:

@@ -92,9 +92,7 @@ func TestPut(t *testing.T) {
 	}
 	last = slices.DeleteFunc(last, func(c call) bool { return entered[c.function] < puts })
 	t.Log(describe(last))
-	if os.Getenv(server.TransportVariable) == "" {
-		checkPage(t, filepath.Join(root, "docs/architecture.md"), last)
-	}
+	checkPage(t, filepath.Join(root, "docs/architecture.md"), last)
 }
 
 // call records that a goroutine entered a function.

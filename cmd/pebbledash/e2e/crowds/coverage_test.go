@@ -39,7 +39,7 @@ func TestSixtyDrawsCoverAllDimensions(t *testing.T) {
 	for _, pattern := range []string{
 		` 1 x `, ` 3 x `, ` 5 x `, `x 256 MiB`, `x 1024 MiB`, `: 20s,`, `: 4m0s,`, `, TLS`, `no TLS`,
 		`a compaction every`, `no compactions`, `Secret of 200 KB`,
-		`flags: none`, `transport=grpc-go`, `mutating-requests-inflight=0`, `mutating-requests-inflight=200\b`,
+		`flags: none`, `mutating-requests-inflight=0`, `mutating-requests-inflight=200\b`,
 		`max-requests-inflight`, `history=false`, `history-max-bytes`,
 		`one disk quick`, `one disk 5 MB/s`, `one disk.*hung`,
 		`data disk quick`, `data disk 5 MB/s`, `data disk 2 MB/s`, `data disk[^;\n]*hung`,

@@ -180,7 +180,6 @@ func (d *draw) drawFlags(random *rand.Rand) {
 			d.flags = append(d.flags, flag+"="+pick(random, values...))
 		}
 	}
-	maybeAdd(4, "--grpc-transport", "grpc-go")
 	maybeAdd(3, "--max-mutating-requests-inflight", "0", "0", "200", "2000")
 	maybeAdd(6, "--max-requests-inflight", "0", "100", "4000")
 	maybeAdd(10, "--max-concurrent-streams", "100", "1000")

@@ -7,7 +7,6 @@ import (
 	"crypto/tls"
 	"fmt"
 	"net"
-	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -182,9 +181,6 @@ func (c *cluster) makeStore() {
 				m.args = append(m.args, "--etcd-prefix="+c.prefix())
 			}
 			m.args = append(m.args, c.layout.flags...)
-			if by := os.Getenv(server.TransportVariable); by != "" {
-				m.args = append(m.args, "--grpc-transport="+by)
-			}
 			// If there are several members, keep the raft logs short, so that a lagging member needs snapshots to catch
 			// up. See testRestores.
 			m.args = append(m.args, server.LogArgs(server.Pebbledash, c.layout.members > 1 && !c.layout.longLogs)...)

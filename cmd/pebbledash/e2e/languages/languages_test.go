@@ -2,7 +2,6 @@ package languages
 
 import (
 	"os/exec"
-	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -23,19 +22,9 @@ func TestClients(t *testing.T) {
 			if out, err := exec.CommandContext(t.Context(), c.checkInstalled[0], c.checkInstalled[1:]...).CombinedOutput(); err != nil {
 				t.Skipf("%v: %s", err, out)
 			}
-			for _, transport := range []string{"pebbledash", "grpc-go"} {
-				s, err := server.Start(t.Context(), server.Config{
-					Binary: binary.Path, DataDir: filepath.Join(t.TempDir(), "data"),
-					Env: []string{"ETCD_GRPC_TRANSPORT=" + transport}, // etcd ignores this variable
-				})
-				require.NoError(t, err)
-				out, err := exec.CommandContext(t.Context(), c.run[0], append(c.run[1:], s.Endpoint())...).CombinedOutput()
-				if err != nil {
-					t.Errorf("%s: %v: %s", transport, err, out)
-				}
-				_, err = s.Stop()
-				require.NoError(t, err)
-			}
+			s := server.Run(t, server.Config{Binary: binary.Path})
+			out, err := exec.CommandContext(t.Context(), c.run[0], append(c.run[1:], s.Endpoint())...).CombinedOutput()
+			require.NoError(t, err, "%s", out)
 		})
 	}
 }

@@ -91,9 +91,6 @@ func (m *mirror) commandLine() []string {
 func (m *mirror) start() {
 	cmd := exec.Command(target.Path, m.commandLine()...)
 	cmd.Env = append(os.Environ(), m.env...)
-	if transport := os.Getenv(server.TransportVariable); transport != "" {
-		cmd.Args = append(cmd.Args, "--grpc-transport="+transport)
-	}
 	var err error
 	m.process, err = subprocess.Start("the mirror", cmd, m.logPath)
 	require.NoError(m.t, err)

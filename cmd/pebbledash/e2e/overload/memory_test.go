@@ -47,9 +47,6 @@ const (
 
 func namespace(n int) []byte { return fmt.Appendf(nil, "/registry/pods/ns-%05d/", n) }
 
-// buildsAnswers reports whether the members' transport needs each message whole in memory.
-func buildsAnswers() bool { return os.Getenv(server.TransportVariable) == "grpc-go" }
-
 // reads returns the requests that leave the pods as they are.
 func reads() []request {
 	const kv = "/etcdserverpb.KV/"
@@ -73,12 +70,12 @@ func reads() []request {
 	getLarge := &pb.RangeRequest{Key: putLarge.Key}
 	const enough = 32 << 20
 	return []request{
-		{name: "list", path: kv + "Range", message: list(most), isTooLarge: buildsAnswers()},
+		{name: "list", path: kv + "Range", message: list(most)},
 		{name: "stream", path: kv + "RangeStream", message: list(all)},
 		{name: "keys", path: kv + "Range", message: &pb.RangeRequest{Key: first, RangeEnd: all, KeysOnly: true}},
 		{name: "newest", path: kv + "Range", message: sorted(all, pb.RangeRequest_MOD, 10)},
-		{name: "sorted", path: kv + "Range", message: sorted(most, pb.RangeRequest_MOD, 0), isTooLarge: buildsAnswers()},
-		{name: "filtered", path: kv + "Range", message: &pb.RangeRequest{Key: first, RangeEnd: most, MinModRevision: 2}, isTooLarge: buildsAnswers()},
+		{name: "sorted", path: kv + "Range", message: sorted(most, pb.RangeRequest_MOD, 0)},
+		{name: "filtered", path: kv + "Range", message: &pb.RangeRequest{Key: first, RangeEnd: most, MinModRevision: 2}},
 		{name: "all by value", path: kv + "Range", message: sorted(all, pb.RangeRequest_VALUE, 0), isTooLarge: true},
 		{name: "some by value", path: kv + "Range", message: sorted(some, pb.RangeRequest_VALUE, 0)},
 		{name: "all as JSON", path: "/v3/kv/range", message: list(all), isTooLarge: true},
@@ -135,9 +132,6 @@ func TestLargeRequestsFitTheMemory(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, n*podsPerNamespace, deleted.Deleted, "a refused delete has changed something")
 	for _, fragment := range []bool{false, true} {
-		if !fragment && buildsAnswers() {
-			continue // The watch would end as compacted, on a stream that stays open.
-		}
 		r := request{path: pb.Watch_Watch_FullMethodName, message: watchFrom(deleted.Header.Revision, fragment), enoughBytes: int64(n-1) << 20}
 		require.True(t, t.Run(fmt.Sprint("watch of a deletion, fragment ", fragment), func(t *testing.T) { c.try(t, &r) }))
 	}

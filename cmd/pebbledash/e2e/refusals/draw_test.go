@@ -53,8 +53,6 @@ type draw struct {
 	listeners []listener
 	settings  []setting
 	usesFile  bool
-	// usesGRPCGo selects Pebbledash's other transport.
-	usesGRPCGo bool
 	// isAmbiguous is set if etcd does not do what the flags seem to say. Pebbledash may then refuse to start.
 	isAmbiguous bool
 }
@@ -113,7 +111,6 @@ func newDraw(seed uint64, takesAll bool, files *pki) *draw {
 	if d.maybe() {
 		d.set("cors", otherOrigin, namedOrigin)
 	}
-	d.usesGRPCGo = d.rarely()
 	return d
 }
 

@@ -88,9 +88,6 @@ func (p *program) config(t *testing.T, binary string) server.Config {
 	if !p.isEtcd {
 		own[string(group)] = "events=" + p.urls(group)
 	}
-	if !p.isEtcd && p.draw.usesGRPCGo {
-		own["grpc-transport"] = "grpc-go"
-	}
 	if urls := p.urls(dropped); urls != "" {
 		own[string(clients)] = cfg.ClientURL
 		cfg.ClientURL = urls

@@ -26,7 +26,7 @@ import (
 //   - One stream at a time may simply build its response in memory, if the memory for requests has room.
 //   - Meanwhile, other streams read their events twice. The first pass computes the length, which gRPC sends first.
 //     The second pass sends the message in parts.
-//   - If the stream cannot send in parts (with grpc-go, JSON or compression), the second pass builds the response in
+//   - If the stream cannot send in parts (over the loopback, or with compression), the second pass builds the response in
 //     memory instead. It first waits for that memory.
 //   - If a response is too large for gRPC clients or for the memory, the server cancels the watch with a "compacted" error.
 //     This error makes the client list the keys again, instead of retrying the same watch forever.

@@ -2,13 +2,9 @@ package watchsvc
 
 import (
 	"context"
-	"io"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/encoding"
-	"google.golang.org/grpc/peer"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
@@ -54,30 +50,14 @@ func (ws *watchStream) openClaim(ctx context.Context) {
 		maxSmallBytes = 0
 	}
 	ws.claim.OpenWatch(s.cfg.Memory, transport.ClientOf(ctx), ws.copies, maxSmallBytes)
-	ws.mayBorrow = ws.copies == service.RangeCopies && !isCompressedByGRPCGo(ctx)
+	ws.mayBorrow = ws.copies == service.RangeCopies
 	ws.events.LimitChunks(minChunkBytes, ws.borrow)
 	ws.events.CountChunks(ws.hold)
-}
-
-func isCompressedByGRPCGo(ctx context.Context) bool {
-	stream, ok := grpc.ServerTransportStreamFromContext(ctx).(interface{ SendCompress() string })
-	return ok && stream.SendCompress() != "" && stream.SendCompress() != encoding.Identity
 }
 
 func (ws *watchStream) closeClaim() {
 	ws.claim.Close()
 	ws.server.streamCopies.Add(-int64(ws.copies))
-}
-
-// dropUnsent frees the messages that the client has not read, because the claim that counts them is about to end.
-func (ws *watchStream) dropUnsent() {
-	transport.DropUnsent(ws.ctx)
-	// grpc-go frees them only with their connection. See connmux.
-	if p, ok := peer.FromContext(ws.ctx); ok && ws.claimedBytes > 0 {
-		if conn, ok := p.LocalAddr.(io.Closer); ok {
-			_ = conn.Close()
-		}
-	}
 }
 
 // borrow asks for the memory of a longer delivery, and of its copy in a message. A message that is compressed or turned

@@ -57,41 +57,39 @@ func TestWatchersStayWithinTheMemory(t *testing.T) {
 	const freeBytes = 128 << 10
 	for _, source := range []string{"window", "store", "live"} {
 		for _, valueBytes := range []int{2000, 400_000} {
-			for _, by := range []string{ownTransport, grpcGo} {
-				t.Run(fmt.Sprint(source, "/", valueBytes, "/", by), func(t *testing.T) {
-					w := serveWatch(t, settings{MemoryBytes: budget, Transport: by}, watchcache.Config{})
-					writes := int64(historyBytes / valueBytes)
-					write := func() {
-						for range writes {
-							w.store.write("crowd=" + strings.Repeat("v", valueBytes))
-						}
-						for range 100 {
-							w.store.write("bystander=" + strings.Repeat("v", 2000))
-						}
+			t.Run(fmt.Sprint(source, "/", valueBytes), func(t *testing.T) {
+				w := serveWatch(t, settings{MemoryBytes: budget}, watchcache.Config{})
+				writes := int64(historyBytes / valueBytes)
+				write := func() {
+					for range writes {
+						w.store.write("crowd=" + strings.Repeat("v", valueBytes))
 					}
-					if source != "live" {
-						write()
+					for range 100 {
+						w.store.write("bystander=" + strings.Repeat("v", 2000))
 					}
-					if source == "store" {
-						w.store.hub.Restored(w.store.revision)
-					}
-					ctx, leave := context.WithCancel(testContext(t))
-					defer leave()
-					for i := range crowd {
-						w.watchFrom(ctx, "crowd", 2, i%2 == 0)
-					}
-					if source == "live" {
-						write()
-					}
-					w.expectRevisions(w.watchFrom(ctx, "bystander", 2, true), writes+2, writes+101)
-					require.LessOrEqual(t, w.server.cfg.Memory.UsedBytes(), budget/8*7)
-					// An ended watch may have had its turn, and encoded its message.
-					evictedBytes := int(testutil.ToFloat64(w.stalled)) * 2 * valueBytes
-					require.Less(t, int(w.server.cfg.Codec.Sent.Load()), budget+crowd*freeBytes+2*evictedBytes)
-					leave()
-					awaitNoClaims(t, w.server)
-				})
-			}
+				}
+				if source != "live" {
+					write()
+				}
+				if source == "store" {
+					w.store.hub.Restored(w.store.revision)
+				}
+				ctx, leave := context.WithCancel(testContext(t))
+				defer leave()
+				for i := range crowd {
+					w.watchFrom(ctx, "crowd", 2, i%2 == 0)
+				}
+				if source == "live" {
+					write()
+				}
+				w.expectRevisions(w.watchFrom(ctx, "bystander", 2, true), writes+2, writes+101)
+				require.LessOrEqual(t, w.server.cfg.Memory.UsedBytes(), budget/8*7)
+				// An ended watch may have had its turn, and encoded its message.
+				evictedBytes := int(testutil.ToFloat64(w.stalled)) * 2 * valueBytes
+				require.Less(t, int(w.server.cfg.Codec.Sent.Load()), budget+crowd*freeBytes+2*evictedBytes)
+				leave()
+				awaitNoClaims(t, w.server)
+			})
 		}
 	}
 }
@@ -99,20 +97,16 @@ func TestWatchersStayWithinTheMemory(t *testing.T) {
 // An evicted stream's claim ends, so its unread message must go too. The client then sees an error instead of the message.
 func TestEvictedStreamLeavesNothingBehind(t *testing.T) {
 	const budget = 8 << 20
-	for _, by := range []string{ownTransport, grpcGo} {
-		t.Run(by, func(t *testing.T) {
-			w := serveWatch(t, settings{MemoryBytes: budget, Transport: by}, watchcache.Config{})
-			w.server.cfg.Stalls.EvictAfter = time.Millisecond
-			stream := w.watchFrom(testContext(t), "k", 0, false)
-			w.store.write("k=" + strings.Repeat("v", 3<<20))
-			require.Eventually(t, func() bool { return w.server.cfg.Codec.Sent.Load() > 3<<20 }, time.Minute, time.Millisecond)
-			var waiter memory.Claim
-			waiter.Open(w.server.cfg.Memory, 1, 0)
-			require.NoError(t, waiter.Wait(testContext(t), budget))
-			_, err := stream.Recv()
-			require.Contains(t, []codes.Code{codes.Internal, codes.Unavailable}, status.Code(err))
-		})
-	}
+	w := serveWatch(t, settings{MemoryBytes: budget}, watchcache.Config{})
+	w.server.cfg.Stalls.EvictAfter = time.Millisecond
+	stream := w.watchFrom(testContext(t), "k", 0, false)
+	w.store.write("k=" + strings.Repeat("v", 3<<20))
+	require.Eventually(t, func() bool { return w.server.cfg.Codec.Sent.Load() > 3<<20 }, time.Minute, time.Millisecond)
+	var waiter memory.Claim
+	waiter.Open(w.server.cfg.Memory, 1, 0)
+	require.NoError(t, waiter.Wait(testContext(t), budget))
+	_, err := stream.Recv()
+	require.Contains(t, []codes.Code{codes.Internal, codes.Unavailable}, status.Code(err))
 }
 
 // In a crowd, only modest clients get events of some KiB for free.

@@ -35,7 +35,7 @@ func (w *watchRig) shareBytes() int64 {
 // A connection fills the room with streams that it does not read. Another one is served, and survives critical pressure.
 func TestStreamsAreAdmittedByPressure(t *testing.T) {
 	const fitting = 64
-	for by, bytes := range map[string]int{ownTransport: grpcStreamBytes, grpcGo: grpcGoStreamBytes} {
+	for by, bytes := range map[string]int{ownTransport: grpcStreamBytes, grpcGo: loopbackStreamBytes} {
 		t.Run(by, func(t *testing.T) {
 			eachBytes := bytes + watchBytes + 1
 			w := serveWatch(t, settings{MemoryBytes: (fitting + 1) * eachBytes, Transport: by}, watchcache.Config{})

@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"math"
 	"net"
-	"os"
 	"strings"
 	"sync"
 	"testing"
@@ -28,13 +27,12 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/service/servicetest"
 	"github.com/pebbledash/pebbledash/gateway/internal/stall"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
-	"github.com/pebbledash/pebbledash/gateway/serving/connmux"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// These are the values of --grpc-transport.
+// Clients reach the service through our own transport. The loopback reaches it through grpc-go.
 const (
 	ownTransport = "pebbledash"
 	grpcGo       = "grpc-go"
@@ -93,7 +91,7 @@ func serveWatch(t *testing.T, set settings, hub watchcache.Config) *watchRig {
 		SendFailures:     prometheus.NewCounter(prometheus.CounterOpts{}),
 		LargeBytes:       prometheus.NewGauge(prometheus.GaugeOpts{}),
 	})
-	w.listen(cmp.Or(set.Transport, os.Getenv("PEBBLEDASH_GRPC_TRANSPORT")))
+	w.listen(set.Transport)
 	var err error
 	w.stream, err = pb.NewWatchClient(dial(t, w.addr)).Watch(testContext(t))
 	require.NoError(t, err)
@@ -112,10 +110,7 @@ func (w *watchRig) listen(transportName string) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(w, err)
 	if transportName == grpcGo {
-		mux := connmux.New(connmux.Config{OnlyGRPC: true, MaxConnections: 1000, MaxPending: 1000, Logger: w.server.Log, Clock: clock.Real{}})
-		w.Cleanup(mux.Close)
-		l = mux.Listener(l)
-		g = grpc.NewServer(grpc.Creds(mux), grpc.ForceServerCodecV2(cfg.Codec), experimental.BufferPool(&cfg.Codec.Buffers),
+		g = grpc.NewServer(grpc.ForceServerCodecV2(cfg.Codec), experimental.BufferPool(&cfg.Codec.Buffers),
 			grpc.StreamInterceptor(intercept))
 	} else {
 		g = transport.New(transport.Config{

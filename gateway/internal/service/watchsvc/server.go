@@ -17,6 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"github.com/pebbledash/pebbledash/gateway/internal/service"
 	"github.com/pebbledash/pebbledash/gateway/internal/stall"
+	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 )
 
@@ -171,7 +172,7 @@ func (s *Server) Watch(rpc watchRPC) error {
 	}
 	isDisplaced := errors.Is(context.Cause(ctx), errDisplaced)
 	if isDisplaced || stall.IsStall(err) {
-		ws.dropUnsent()
+		transport.DropUnsent(ws.ctx) // The claim that counts the unread messages is about to end.
 	}
 	if isDisplaced {
 		s.cfg.OnRefusal("ended a watch stream of the client that has the most", slog.String("client", clientOf(ctx).name))

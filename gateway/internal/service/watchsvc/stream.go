@@ -54,9 +54,9 @@ type watchStream struct {
 	// AsyncReceiver.
 	requests chan *pb.WatchRequest
 	recvErr  chan error
-	// corker lets the streams of one connection share a socket write. It is nil with grpc-go.
+	// corker lets the streams of one connection share a socket write. It is nil on the loopback.
 	corker transport.Corker
-	// readier is nil with grpc-go, and if the messages are compressed.
+	// readier is nil on the loopback, and if the messages are compressed.
 	readier transport.Readier
 
 	// woken is set by ws.wake to tell ws.handlePending that there may be work.
