@@ -95,7 +95,7 @@ clean: ## remove ./bin and ./dist; the data stays
 PACKAGES := ./storage/member ./gateway ./storage/... ./gateway/... ./pkg/... ./cmd/pebbledash/app/... ./cmd/pebbledash/internal/...
 # "make test" must take no longer than the first "make run". So it has only the packages that every write and watch needs.
 MAIN_PACKAGES := ./storage/{mvcc,group,sequencer,revline,keyspace,evaluate,lease,raftlog} \
-	./gateway{,/watchcache,/admission,/internal/service/watchsvc}
+	./gateway{,/watchcache,/admission,/internal/service/{kvsvc,watchsvc}}
 SHORT = $(TEST) -short -p 4 -parallel 4 -timeout 30m $(E2E)
 test: build-dev ## etcd's API on one member and on three, and the short tests of the main packages
 	$(SHORT) $(MAIN_PACKAGES)
@@ -111,7 +111,7 @@ nightly: ## long histories, fuzzing, mutants, real nodes (as root; hours)
 # Pebble is ten times slower under the race detector. So of the packages that use it most, only the tests of concurrent
 # requests run, unless RACE names packages.
 CONCURRENT := Cluster(Writes|Leases|Restarts)|(MoveLeader|Snapshot|Reads)During|WriteBatch|Lagging|Stop[WT]|^Test(Compaction|Concurrent|Expiry|History$$)
-CORE := ./storage/{group,peer,revline,sequencer,keyspace,lease} ./gateway{,/watchcache,/admission,/internal/{transport,grpccodec,service/watchsvc}}
+CORE := ./storage/{group,peer,revline,sequencer,keyspace,lease} ./gateway{,/watchcache,/admission,/internal/{transport,grpccodec,call,service/{kvsvc,watchsvc}}}
 test-race:
 	$(TEST) -race -short -p 3 -timeout 2h $(or $(RACE),$(CORE))
 	$(if $(RACE),,$(TEST) -race -short -run '$(CONCURRENT)' ./storage/{member,mvcc})

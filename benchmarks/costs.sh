@@ -19,7 +19,7 @@ share() {
 			}'
 }
 
-calls='gateway\.\(\*Server\)\.serveBatch|startAdmitted|\(\*writer\)\.Finished'
+calls='kvsvc\.\(\*Server\)\.ServeBatch|startAdmitted|\(\*writer\)\.Finished'
 share 'gRPC: frames and headers of requests' '\(\*conn\).read' "$calls|\(\*conn\).write"
 share 'gRPC: answers written' '\(\*conn\).write'
 share 'calls: decoded, checked, begun, answered' "$calls" '\(\*conn\).write'

@@ -14,12 +14,10 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 	"github.com/pebbledash/pebbledash/gateway/internal/alarms"
-	"github.com/pebbledash/pebbledash/gateway/internal/request"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/backupsvc"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/testing/kvreq"
 	"github.com/pebbledash/pebbledash/storage/alarm"
-	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -93,18 +91,18 @@ func TestIncompleteCorruptionCheck(t *testing.T) {
 	store := newFakeStore()
 	s, _ := serve(t, Config{}, store)
 	store.onRecordsChanged = s.RecordsChanged
-	require.True(t, corruptionMonitor{s.serviceBase}.compareMembers(t.Context()))
+	require.True(t, s.newCorruptionMonitor().CompareMembers(t.Context()))
 	store.missingMembers = []uint64{fakeVoter}
-	require.False(t, corruptionMonitor{s.serviceBase}.compareMembers(t.Context()))
+	require.False(t, s.newCorruptionMonitor().CompareMembers(t.Context()))
 
 	store.missingMembers = nil
 	store.mismatchedMembers = []uint64{fakeVoter}
 	s.Alarms.RaiseSem <- struct{}{} // Another alarm is being raised.
 	expired, cancel := context.WithCancel(t.Context())
 	cancel()
-	require.False(t, corruptionMonitor{s.serviceBase}.compareMembers(expired))
+	require.False(t, s.newCorruptionMonitor().CompareMembers(expired))
 	<-s.Alarms.RaiseSem
-	require.True(t, corruptionMonitor{s.serviceBase}.compareMembers(t.Context()))
+	require.True(t, s.newCorruptionMonitor().CompareMembers(t.Context()))
 	require.True(t, s.IsCorrupt())
 }
 
@@ -128,11 +126,11 @@ func TestCorrupt(t *testing.T) {
 	code, _ := requestPage(s, http.MethodGet, "/readyz/data_corruption")
 	require.Equal(t, http.StatusOK, code)
 
-	corruptionMonitor{s.serviceBase}.compareMembers(t.Context())
+	s.newCorruptionMonitor().CompareMembers(t.Context())
 	require.Empty(t, alarmsNow(), "an alarm was raised although no member differs")
 	store.mismatchedMembers = []uint64{fakeVoter}
-	corruptionMonitor{s.serviceBase}.compareMembers(t.Context())
-	corruptionMonitor{s.serviceBase}.compareMembers(t.Context()) // The second comparison must not raise another alarm.
+	s.newCorruptionMonitor().CompareMembers(t.Context())
+	s.newCorruptionMonitor().CompareMembers(t.Context()) // The second comparison must not raise another alarm.
 	got := alarmsNow()
 	require.Len(t, got, 1)
 	require.EqualValues(t, fakeVoter, got[0].MemberID)
@@ -189,7 +187,7 @@ func TestCorrupt(t *testing.T) {
 
 	store.mismatchedMembers = []uint64{fakeMember, fakeVoter}
 	store.comparedMembers = store.mismatchedMembers
-	corruptionMonitor{s.serviceBase}.compareMembers(t.Context())
+	s.newCorruptionMonitor().CompareMembers(t.Context())
 	got = alarmsNow()
 	require.Len(t, got, 1)
 	require.Zero(t, got[0].MemberID, "without a majority, the alarm must name no single member")
@@ -333,9 +331,9 @@ func TestGroupQuotaCountsItsOwnBytes(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			store := newFakeStore()
-			s, _ := serve(t, Config{Routes: routes, QuotaBytes: 50_000, GroupQuotaBytes: map[string]int64{"events": 10_000}}, store)
+			s, addr := serve(t, Config{Routes: routes, QuotaBytes: 50_000, GroupQuotaBytes: map[string]int64{"events": 10_000}}, store)
 			store.onRecordsChanged = s.RecordsChanged
-			_, err := s.writer.do(testContext(t), &request.ToTxn(&pb.TxnRequest{Success: c.success, Failure: c.failure}).Txn, evaluate.TableVersion{})
+			_, err := pb.NewKVClient(dial(t, addr)).Txn(testContext(t), &pb.TxnRequest{Success: c.success, Failure: c.failure})
 			require.Equal(t, c.want, s.Alarms.Current.Load().List)
 			require.Equal(t, c.want == nil, err == nil, "%v", err)
 		})
@@ -347,10 +345,8 @@ func TestFullGroupLeavesOthersWritable(t *testing.T) {
 	routes, err := route.Parse("events#events", "/registry")
 	require.NoError(t, err)
 	store := newFakeStore()
-	s, addr := serve(t, Config{Routes: routes}, store)
+	s, addr := serve(t, Config{Routes: routes, GroupQuotaBytes: map[string]int64{"events": 1}}, store)
 	store.onRecordsChanged = s.RecordsChanged
-	events, _ := routes.Lookup("events")
-	s.writer.groupQuotas[events] = store.GroupBytes(events.ID)
 	conn := dial(t, addr)
 	for range 2 {
 		_, err = pb.NewKVClient(conn).Put(testContext(t), kvreq.PutOf("other"))
@@ -369,4 +365,21 @@ func TestAlarmChangeTimesOut(t *testing.T) {
 	_, err := pb.NewMaintenanceClient(dial(t, addr)).Alarm(testContext(t),
 		&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_NOSPACE, MemberID: 1})
 	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
+}
+
+// The server checks its quotas by itself, because the store also grows by writes through other members.
+func TestQuotaIsMonitored(t *testing.T) {
+	manual := clock.NewManual(time.Unix(1, 0))
+	store := newFakeStore()
+	raised := make(chan struct{})
+	store.onRecordsChanged = func(string) { close(raised) }
+	s := New(Config{QuotaBytes: 1000, Clock: manual}, store)
+	t.Cleanup(s.Close)
+	store.bytes.Store(2000)
+	manual.Advance(s.cfg.ElectionTimeout)
+	select {
+	case <-raised:
+	case <-testContext(t).Done():
+		t.Fatal("no alarm was raised")
+	}
 }

@@ -18,7 +18,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/crypto/bcrypt"
 	"google.golang.org/grpc/codes"
@@ -27,40 +26,14 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
 	"github.com/pebbledash/pebbledash/gateway/internal/alarms"
-	"github.com/pebbledash/pebbledash/gateway/internal/request"
-	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/servicetest"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 	"github.com/pebbledash/pebbledash/pkg/testing/kvreq"
 	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/engine"
-	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
-	"github.com/pebbledash/pebbledash/storage/route"
 )
-
-// openMember opens a single-member cluster. The prepare functions may change its configuration.
-func openMember(tb testing.TB, fs engine.FS, changed func(table string), prepare ...func(*member.Config)) *member.Member {
-	tb.Helper()
-	cfg := member.Config{
-		Dir: "data", FS: fs, Name: "default", InitialCluster: "default=http://127.0.0.1:2380",
-		PeerURLs: []string{"http://127.0.0.1:2380"}, ClientURLs: []string{"http://127.0.0.1:2379"},
-		Logger: slog.New(slog.NewTextHandler(tb.Output(), &slog.HandlerOptions{Level: slog.LevelWarn})), RecordsChanged: changed,
-	}
-	for _, f := range prepare {
-		f(&cfg)
-	}
-	m, err := member.Open(testContext(tb), cfg)
-	require.NoError(tb, err)
-	tb.Cleanup(func() { require.NoError(tb, m.Close()) })
-	select {
-	case <-m.Ready():
-	case <-testContext(tb).Done():
-		tb.Fatal("the member is not ready")
-	}
-	require.Eventually(tb, func() bool { return len(m.Members()[0].ClientURLs) > 0 }, 20*time.Second, time.Millisecond)
-	return m
-}
 
 // asyncRig is a server that serves calls asynchronously, together with a client that is connected to it.
 type asyncRig struct {
@@ -72,8 +45,6 @@ type asyncRig struct {
 	registry *prometheus.Registry
 	// asyncCalls counts the calls that were served asynchronously.
 	asyncCalls atomic.Int64
-	// serveHook, if set, is called in place of serveBatch.
-	serveHook atomic.Pointer[func([]*transport.Call)]
 	// countMu is read-locked while a batch is served and counted. Without it, a test could get an answer and read
 	// asyncCalls before the call is counted.
 	countMu sync.RWMutex
@@ -99,7 +70,7 @@ func newAsyncRig(t *testing.T, cfg Config, prepare ...func(*Server)) *asyncRig {
 		}
 		return nil
 	}))
-	r.member = openMember(t, disk, func(table string) {
+	r.member = servicetest.OpenMember(t, disk, func(table string) {
 		if s := server.Load(); s != nil {
 			s.RecordsChanged(table)
 		}
@@ -110,13 +81,9 @@ func newAsyncRig(t *testing.T, cfg Config, prepare ...func(*Server)) *asyncRig {
 		f(r.server)
 	}
 	r.server.grpc.HandleBatch(func(calls []*transport.Call) {
-		if instead := r.serveHook.Load(); instead != nil {
-			(*instead)(calls)
-			return
-		}
 		r.countMu.RLock()
 		defer r.countMu.RUnlock()
-		r.asyncCalls.Add(int64(r.server.serveBatch(calls)))
+		r.asyncCalls.Add(int64(r.server.kv.ServeBatch(calls)))
 	})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -199,7 +166,7 @@ func TestAsyncCallsAreMeasured(t *testing.T) {
 			kv = r
 			defer r.requireAsyncCalls(t, 9)
 		} else {
-			_, addr := serve(t, cfg, openMember(t, engine.NewMem(), nil), disableBatches)
+			_, addr := serve(t, cfg, servicetest.OpenMember(t, engine.NewMem(), nil), disableBatches)
 			kv = pb.NewKVClient(dial(t, addr))
 		}
 		out := strings.Join(sendSampleRequests(testContext(t), kv), "\n") + "\n"
@@ -220,9 +187,9 @@ func TestAsyncCallsAreMeasured(t *testing.T) {
 	require.Equal(t, seen[false], seen[true])
 }
 
-// Asynchronous calls obey alarms, quotas and permissions.
-func TestAsyncCallsObeyAlarmsQuotasAndAuth(t *testing.T) {
-	r := newAsyncRig(t, Config{QuotaBytes: 4 << 10, BcryptCost: bcrypt.MinCost})
+// Asynchronous calls obey alarms and quotas.
+func TestAsyncCallsObeyAlarmsAndQuotas(t *testing.T) {
+	r := newAsyncRig(t, Config{QuotaBytes: 4 << 10})
 	s := r.server
 	ctx := testContext(t)
 	put := func(ctx context.Context, key string) error {
@@ -251,10 +218,17 @@ func TestAsyncCallsObeyAlarmsQuotasAndAuth(t *testing.T) {
 	_, err = r.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: []byte("0")})
 	require.NoError(t, err)
 	r.requireAsyncCalls(t, 1)
-	_, err = s.Alarms.Change(ctx, false, s.Alarms.Current.Load().List[0])
-	require.NoError(t, err)
-	s.cfg.QuotaBytes = -1
+}
 
+// Asynchronous calls obey permissions.
+func TestAsyncCallsObeyAuth(t *testing.T) {
+	r := newAsyncRig(t, Config{BcryptCost: bcrypt.MinCost})
+	s := r.server
+	ctx := testContext(t)
+	put := func(ctx context.Context, key string) error {
+		_, err := r.Put(ctx, kvreq.PutOf(key))
+		return err
+	}
 	// alice may change the key "a" until her role is revoked.
 	conn := dial(t, r.addr)
 	populate(t, s, pb.NewAuthClient(conn))
@@ -300,132 +274,6 @@ func TestAsyncCallsObeyAlarmsQuotasAndAuth(t *testing.T) {
 		return st.RevokePermission("a", []byte("a"), nil)
 	}))
 	refused(alice, "a", rpctypes.ErrGRPCPermissionDenied)
-}
-
-// breakQuotas makes the quota check of a put panic, with a quota for a group that does not exist.
-func breakQuotas(s *Server) { s.writer.groupQuotas = map[route.Group]int64{{ID: 63}: 1} }
-
-// A panic while a call is being checked fails only that call.
-func TestAsyncCallsPanic(t *testing.T) {
-	limiter, err := admission.New(admission.Config{QuotaReached: func() bool { panic("in prepare") }})
-	require.NoError(t, err)
-	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) {
-		s.Users.Current() // Load the users, because asynchronous writes need them in memory.
-		breakQuotas(s)
-	})
-	_, err = r.DeleteRange(testContext(t), &pb.DeleteRangeRequest{Key: []byte("k")})
-	requireRPC(t, rpcerr.ErrInternal, err)
-	r.requireAsyncCalls(t, 0)
-	_, err = r.Put(testContext(t), kvreq.PutOf("k"))
-	requireRPC(t, rpcerr.ErrInternal, err)
-	_, err = r.Range(testContext(t), &pb.RangeRequest{Key: []byte("k")})
-	require.NoError(t, err)
-	r.requireAsyncCalls(t, 2)
-}
-
-// If a call panics after it has waited for a seat, only that call fails, and its seat is freed.
-func TestAsyncCallsPanicAfterQueuing(t *testing.T) {
-	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 2}) // Writes get one seat; the other is reserved for leases.
-	require.NoError(t, err)
-	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) { s.Users.Current() })
-	v := limiter.Arrive("", kvreq.PutOf("k"))
-	require.True(t, v.Admitted())
-	ended := make(chan error, 1)
-	go func() {
-		_, err := r.Put(testContext(t), kvreq.PutOf("k"))
-		ended <- err
-	}()
-	require.Eventually(t, func() bool { return r.asyncCalls.Load() == 1 }, 20*time.Second, time.Millisecond)
-	breakQuotas(r.server)
-	v.Leave() // This starts the waiting call.
-	requireRPC(t, rpcerr.ErrInternal, <-ended)
-	v = limiter.Arrive("", kvreq.PutOf("k"))
-	require.True(t, v.Admitted(), "the seat was not released")
-	v.Leave()
-}
-
-// A write may get a seat just as its wait for the seat times out. The write must then still have the whole
-// RequestTimeout to run.
-func TestLateAdmissionGetsFullTimeout(t *testing.T) {
-	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 2})
-	require.NoError(t, err)
-	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) { s.Users.Current() })
-	v := limiter.Arrive("", kvreq.PutOf("k"))
-	require.True(t, v.Admitted())
-	waits := make(chan *asyncCall, 1)
-	take := func(calls []*transport.Call) {
-		c := r.server.newAsyncCall(calls[0], r.server.Clock.Now())
-		assert.True(t, c.prepare())
-		assert.False(t, c.visit.Admitted())
-		c.enqueue()
-		waits <- c
-	}
-	r.serveHook.Store(&take)
-	ended := make(chan error, 1)
-	go func() {
-		_, err := r.Put(testContext(t), kvreq.PutOf("k"))
-		ended <- err
-	}()
-	c := <-waits
-	r.stuck.Store(true)
-	v.Leave()
-	require.True(t, c.visit.Admitted())
-	c.dequeue(transport.ErrTimeLimit)
-	r.release()
-	require.NoError(t, <-ended)
-}
-
-// A write that reaches its timeout keeps waiting only while the store answers other writes, and not forever.
-func TestWriteWaitsBehindOthers(t *testing.T) {
-	for name, c := range map[string]struct {
-		// waited is the age of the write, and idle the time since the last success.
-		waited, idle time.Duration
-		want         error
-	}{
-		"the store works":   {waited: time.Hour},
-		"the store stalls":  {waited: time.Hour, idle: 2 * time.Hour, want: rpctypes.ErrGRPCTimeout},
-		"the wait is spent": {waited: time.Hour + maxQueueTime, want: rpctypes.ErrGRPCTimeout},
-	} {
-		t.Run(name, func(t *testing.T) {
-			r := newAsyncRig(t, Config{RequestTimeout: time.Hour, ElectionTimeout: time.Hour}, func(s *Server) { s.Users.Current() })
-			defer r.release()
-			_, err := r.Put(testContext(t), kvreq.PutOf("other"))
-			require.NoError(t, err)
-			r.server.writer.lastSuccess.Add(-int64(c.idle))
-			r.stuck.Store(true)
-			expire := func(calls []*transport.Call) {
-				call := r.server.newAsyncCall(calls[0], r.server.Clock.Now().Add(-c.waited))
-				assert.True(t, call.prepare())
-				b := r.server.newBatch()
-				b.add(call)
-				b.start()
-				call.abandon(transport.ErrTimeLimit)
-				r.release()
-			}
-			r.serveHook.Store(&expire)
-			_, err = r.Put(testContext(t), kvreq.PutOf("k"))
-			if c.want == nil {
-				require.NoError(t, err)
-			} else {
-				requireRPC(t, c.want, err)
-			}
-		})
-	}
-}
-
-// A write that has outlived its timeout in a queue may come back without an effect, for example after a change of the
-// leader. It must then be tried again.
-func TestWriteIsRetriedAfterLongWait(t *testing.T) {
-	r := newAsyncRig(t, Config{}, func(s *Server) { s.Users.Current() })
-	retry := func(calls []*transport.Call) {
-		c := r.server.newAsyncCall(calls[0], r.server.Clock.Now())
-		assert.True(t, c.prepare())
-		c.deadline = deadlineIn(-time.Millisecond)
-		go c.finishBlocking()
-	}
-	r.serveHook.Store(&retry)
-	_, err := r.Put(testContext(t), kvreq.PutOf("k"))
-	require.NoError(t, err)
 }
 
 // asRoot returns a context that carries root's token as both outgoing and incoming metadata. So the context
@@ -518,25 +366,6 @@ func TestAsyncCallsTimeOut(t *testing.T) {
 	require.Len(t, resp.Kvs, 3, "only the keys before, first and z may exist")
 }
 
-// A write that runs a second time keeps its first deadline.
-func TestRetriedWriteKeepsDeadline(t *testing.T) {
-	r := newAsyncRig(t, Config{RequestTimeout: time.Hour})
-	_, err := r.Put(testContext(t), kvreq.PutOf("k")) // The first call loads the users, so it is not asynchronous.
-	require.NoError(t, err)
-	r.serveHook.Store(new(func(calls []*transport.Call) {
-		b := r.server.newBatch()
-		c := r.server.newAsyncCall(calls[0], r.server.Clock.Now())
-		assert.True(t, c.prepare())
-		c.settled.Store(true) // as if the store had answered group.ErrNotSequencer
-		b.deadline = deadlineIn(time.Millisecond)
-		b.add(c)
-		go c.finishBlocking()
-	}))
-	r.stuck.Store(true)
-	_, err = r.Put(testContext(t), kvreq.PutOf("k"))
-	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
-}
-
 // Clients send far more calls than there are seats, and cancel some of them. Then the server stops. Every call must be
 // answered.
 func TestAsyncCallsUnderOverload(t *testing.T) {
@@ -594,16 +423,6 @@ func TestAsyncCallsUnderOverload(t *testing.T) {
 			require.True(t, v.Admitted(), "a seat was not released")
 		}
 	}
-}
-
-// A reused answer retains nothing from its previous use.
-func TestReusedAnswers(t *testing.T) {
-	var reuse request.ReusedAnswers
-	first := request.ResetOrNew(&reuse.Put).Fill(&evaluate.Result{PrevKVs: []*mvccpb.KeyValue{{Key: []byte("a")}}})
-	require.NotNil(t, first.PrevKv)
-	second := request.ResetOrNew(&reuse.Put).Fill(&evaluate.Result{})
-	require.Same(t, first, second)
-	require.Nil(t, second.PrevKv)
 }
 
 // A call obeys a CORRUPT alarm that was raised while it waited for a seat.

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/servicetest"
 	"github.com/pebbledash/pebbledash/gateway/internal/users"
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 	"github.com/pebbledash/pebbledash/storage/auth"
@@ -180,7 +181,7 @@ func TestBackupAuthOnLaggingMember(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			store := &laggingStore{Member: openMember(t, engine.NewMem(), nil)}
+			store := &laggingStore{Member: servicetest.OpenMember(t, engine.NewMem(), nil)}
 			s, addr := serve(t, Config{}, store)
 			store.catchUp = func() {
 				enableAuthInStore(t, store)

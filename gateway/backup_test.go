@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/servicetest"
 	"github.com/pebbledash/pebbledash/gateway/internal/stall"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/engine"
@@ -31,7 +32,7 @@ func TestSlowBackupTimesOut(t *testing.T) {
 	t.Parallel()
 	const pause = stall.Credit * 9 / 10
 	fs := engine.NewMem()
-	m := openMember(t, fs, nil)
+	m := servicetest.OpenMember(t, fs, nil)
 	for i := range 72 {
 		value := make([]byte, 1<<20)
 		_, _ = rand.Read(value)

@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -14,6 +15,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/call"
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 )
 
@@ -93,19 +95,18 @@ func TestBackstop(t *testing.T) {
 	const limit = 256 << 20
 	var numShrunk, shedBytes, residentBytes atomic.Int64
 	r := newAsyncRig(t, Config{RequestMemoryBytes: limit / 4})
-	base := *r.server.serviceBase
-	base.cfg.MemoryLimitBytes = limit
-	base.cfg.ShrinkCaches = func() { numShrunk.Add(1) }
-	b := &backstop{
-		serviceBase: &base, shed: func(bytes int) { shedBytes.Add(int64(bytes)) },
-		measure: func() (memory.Usage, error) { return memory.Usage{ResidentBytes: residentBytes.Load()}, nil },
+	b := &call.Backstop{
+		Budget: r.server.memory, LimitBytes: limit, Log: r.server.Log,
+		Measure:      func() (memory.Usage, error) { return memory.Usage{ResidentBytes: residentBytes.Load()}, nil },
+		ShrinkCaches: func() { numShrunk.Add(1) },
+		Shed:         func(bytes int) { shedBytes.Add(int64(bytes)) },
 	}
 	ctx, stop := context.WithCancel(testContext(t))
 	var running sync.WaitGroup
 	defer running.Wait()
 	defer stop()
 	residentBytes.Store(limit * 95 / 100)
-	running.Go(func() { b.run(ctx) })
+	running.Go(func() { b.Run(ctx) })
 	require.Eventually(t, func() bool { return numShrunk.Load() > 0 && shedBytes.Load() > 0 }, time.Minute, time.Millisecond)
 
 	large := &pb.PutRequest{Key: []byte(stormKey), Value: make([]byte, 1200<<10)}
@@ -120,7 +121,8 @@ func TestBackstop(t *testing.T) {
 	require.NoError(t, err)
 }
 
-func sumOfMetric(t *testing.T, g prometheus.Gatherer, name string) (sum float64) {
+// sumOfMetric adds up the series of a metric that have all the given values of labels.
+func sumOfMetric(t *testing.T, g prometheus.Gatherer, name string, values ...string) (sum float64) {
 	t.Helper()
 	families, err := g.Gather()
 	require.NoError(t, err)
@@ -129,7 +131,13 @@ func sumOfMetric(t *testing.T, g prometheus.Gatherer, name string) (sum float64)
 			continue
 		}
 		for _, m := range f.GetMetric() {
-			sum += m.GetCounter().GetValue() + m.GetGauge().GetValue()
+			missing := slices.Clone(values)
+			for _, label := range m.GetLabel() {
+				missing = slices.DeleteFunc(missing, func(v string) bool { return v == label.GetValue() })
+			}
+			if len(missing) == 0 {
+				sum += m.GetCounter().GetValue() + m.GetGauge().GetValue()
+			}
 		}
 	}
 	return sum

@@ -15,6 +15,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/kvsvc"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
@@ -113,7 +114,8 @@ func TestSlowListsGiveWay(t *testing.T) {
 	_, err = list.Recv()
 	require.NoError(t, err)
 	const freeBytes = 400 << 10 // This is too little for the read.
-	defer hog(r.server, claimBudget/4-listStreamBytes-freeBytes, claimBudget)()
+	const listBytes = 4 * kvsvc.DefaultChunkBytes
+	defer hog(r.server, claimBudget/4-listBytes-freeBytes, claimBudget)()
 	_, err = r.Range(ctx, &pb.RangeRequest{Key: claimKey(0)})
 	require.NoError(t, err)
 }

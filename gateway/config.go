@@ -12,6 +12,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/kvsvc"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/openfiles"
@@ -166,7 +167,7 @@ func (c Config) withDefaults() Config {
 	c.MaxRequestBytes = cmp.Or(c.MaxRequestBytes, defaultMaxRequestBytes)
 	c.RequestMemoryBytes = min(cmp.Or(c.RequestMemoryBytes, 16<<30), math.MaxInt/8)
 	c.MaxTxnOps = cmp.Or(c.MaxTxnOps, 128)
-	c.StreamChunkBytes = cmp.Or(c.StreamChunkBytes, streamChunkBytes)
+	c.StreamChunkBytes = cmp.Or(c.StreamChunkBytes, kvsvc.DefaultChunkBytes)
 	c.MaxConcurrentStreams = cmp.Or(c.MaxConcurrentStreams, math.MaxUint32)
 	c.MaxConnections = cmp.Or(c.MaxConnections, openfiles.Shares().Clients)
 	c.MaxPendingConnections = cmp.Or(c.MaxPendingConnections, 1<<10)

@@ -531,7 +531,7 @@ func (c *crowd) runSession(client string, rng *rand.Rand, workers []*worker) {
 	pause := func(most time.Duration) { <-clock.Real{}.After(time.Duration(rng.Int64N(int64(most)))) }
 	silent := time.Second
 	if c.allowStalls && rng.IntN(4) == 0 {
-		silent = 3 * maxSeatHoldTime / 2 // A stall longer than maxSeatHoldTime makes lists lose their seats.
+		silent = 15 * time.Second // A stall of over 10 s makes lists lose their seats.
 	}
 	pause(1500 * time.Millisecond)
 	switch rng.IntN(6) {

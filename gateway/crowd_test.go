@@ -29,6 +29,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/servicetest"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/testing/certs"
@@ -58,7 +59,7 @@ type crowd struct {
 	// noTLSOrAuth is set if TLS and authentication are disabled. The server then sends values from memory without
 	// copying them.
 	noTLSOrAuth bool
-	// allowStalls is set in long test runs. Clients may then stop reading for longer than maxSeatHoldTime.
+	// allowStalls is set in long test runs. Clients may then stop reading for so long that their lists lose their seats.
 	allowStalls bool
 
 	// maxSeenRevision is the greatest revision that any client has seen.
@@ -114,7 +115,7 @@ func newCrowd(t *testing.T, clients []string, plain bool) *crowd {
 	})
 	t.Cleanup(hub.Close)
 	var server atomic.Pointer[Server]
-	m := openMember(t, engine.OSFS(), func(table string) {
+	m := servicetest.OpenMember(t, engine.OSFS(), func(table string) {
 		if s := server.Load(); s != nil {
 			s.RecordsChanged(table)
 		}

@@ -3,7 +3,7 @@
 // A write passes through these packages:
 //
 //	client
-//	 [1] gateway             decodes and checks the gRPC call, and translates it into the store's types
+//	 [1] kvsvc               decodes and checks the call, and translates it (gateway/internal/service/kvsvc)
 //	 [2] gateway/admission   lets the request run, queues it or refuses it, depending on the load
 //	 [3] storage/member      finds the groups that own the keys (storage/route), and the sequencer
 //	 [4] storage/group       orders the group's requests, and commits their effects through raft
@@ -26,62 +26,28 @@
 //	server.go              the Server: construction, gRPC options, listeners and shutdown
 //	config.go, store.go    the configuration with its defaults, and the Store interface
 //	services.go            construction and registration of the services
-//	service_base.go        the dependencies that this package's services share
-//	http.go                HTTP on the client and metrics ports
-//	probe_target.go        the member's answers to health probes
-//
-//	interceptor.go         the check of a call's metadata, which every call passes first
-//	unary_call.go          the interceptor of unary calls; refusals by learners and during a CORRUPT alarm
-//	server_stream.go       the interceptor of streams
-//	leader_streams.go      cancellation of "require leader" streams when the leader is lost
-//	stream_set.go          streams that end together
-//	async_call.go          a write or a single-key read that has no goroutine of its own
-//	call_batch.go          starting async calls in batches, and answering a batch's writes
-//	read_batch.go          the goroutines that answer the reads of a batch
-//	admit.go               admission of calls that have their own goroutine, including lists
-//	list_seats.go          the seats and the CPU slot that a list request holds until its answer is sent
-//	claim.go               a call's share of the memory for requests (gateway/internal/memory)
-//	claim_json.go          the same for the text of the JSON API
-//	backstop.go            the measurement of the memory that is really used, and what happens near its limit
+//	http.go                HTTP on the client and metrics ports, and the answers to health probes
 //	permission.go          the identity of callers, and the login of HTTP clients
-//
-//	kv.go                  the KV service: Put and DeleteRange
-//	range.go               Range and RangeStream
-//	txn.go, compact.go     Txn and Compact
-//	write.go               the steps that all writes share
-//	long_list.go           a long answer to Range, streamed as it is read from the store
-//	key_list.go            a long answer to Range without values, encoded in one pass
-//
-//	lease.go               the Lease service
-//	lease_keepalive.go     its stream of renewals
-//	history.go, search.go  the history and the search for HTTP handlers
+//	history.go             the history and the search for HTTP handlers
 //	mirror.go              what a mirror refuses, and the connection over which it writes to itself
+//	metrics.go             the metrics of the server, its connections and its services
 //
-//	quota.go               space quotas, which raise the NOSPACE alarm
-//	quota_growth.go        the same quotas, for writes that come through other members
-//	corruption_check.go    periodic comparison of the members, which raises the CORRUPT alarm
-//	stall_guard.go         the time limits for streams whose clients have stopped reading or sending (gateway/internal/stall)
-//	copy_limit.go          the time limit for a whole backup or snapshot
-//	metrics.go             metrics, and the classification of requests for their labels
-//	tracing.go             OpenTelemetry traces: the traceparent header, sampling and spans
-//	slow_log.go            the log of slow calls
-//	refusal_log.go         the log of calls that were refused because of a limit
-//
-// This package serves KV and Lease. The other services are below gateway/internal/service.
+// This package only builds the parts and connects them. The services are below gateway/internal/service: KV and Lease are
+// in kvsvc. gateway/internal/call does what all calls share: admission, memory, metrics and traces.
 // gateway/internal/request checks and translates requests, and gateway/internal/rpcerr translates errors.
 // gateway/internal/grpccodec encodes messages, and gateway/internal/transport frames and sends them.
 //
 // # Paths of requests
 //
-// The [Server] accepts and intercepts calls. The services answer them, and have no reference to the Server.
+// The [Server] accepts calls, and gateway/internal/call intercepts them. The services answer them, and have no reference to the Server.
 // services.go passes each service its dependencies.
 //
 // Each method of the API checks its request and its caller (gateway/internal/users), translates the request, calls the
 // [Store], and fills in the response header. Here are three examples; the numbers refer to the steps at the top:
 //
-//	a put    gateway/serving/connmux -> gateway/internal/transport -> call_batch.go, async_call.go -> write.go -> [2] -> [3]
-//	a watch  gateway/serving/connmux -> gateway/internal/transport -> server_stream.go -> watchsvc -> [8]
-//	a login  gateway/serving/connmux -> gateway/internal/transport -> unary_call.go -> admit.go -> authsvc -> gateway/internal/users
+//	a put    gateway/serving/connmux -> gateway/internal/transport -> kvsvc -> [2] -> [3]
+//	a watch  gateway/serving/connmux -> gateway/internal/transport -> gateway/internal/call -> watchsvc -> [8]
+//	a login  gateway/serving/connmux -> gateway/internal/transport -> gateway/internal/call -> authsvc -> gateway/internal/users
 //
 // docs/architecture.md lists the functions that a put passes through.
 //

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/service/servicetest"
 	"github.com/pebbledash/pebbledash/pkg/testing/kvreq"
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
@@ -40,7 +41,7 @@ func TestAnswersLikeEtcd(t *testing.T) {
 	want, err := os.ReadFile(golden)
 	require.NoError(t, err)
 	withEachPath(t, func(t *testing.T, choosePath func(*Server)) { //nolint:thelper // It is the body of a test.
-		_, addr := serve(t, Config{}, openMember(t, engine.NewMem(), nil), choosePath)
+		_, addr := serve(t, Config{}, servicetest.OpenMember(t, engine.NewMem(), nil), choosePath)
 		require.Equal(t, string(want), recordTranscript(t, dial(t, addr)))
 	})
 }

@@ -12,13 +12,9 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/tap"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/request"
 	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
@@ -40,8 +36,6 @@ type fakeStore struct {
 	aliveErr error
 	// compactWaitErr is the error that CompactWait and Defragment return.
 	compactWaitErr error
-	// onCompactWait, if set, is called by CompactWait.
-	onCompactWait func(rev int64)
 
 	do     func(context.Context, evaluate.Op) (evaluate.Result, error)
 	read   func(context.Context, evaluate.Op, bool) (evaluate.Result, error)
@@ -185,7 +179,7 @@ func (f *fakeStore) LeaseRenewBatch(_ context.Context, ids []int64) ([]int64, er
 	return []int64{60}, nil
 }
 
-func (f *fakeStore) IsFollowing() bool { return f.Leader() != 0 }
+func (f *fakeStore) LimitMemory(func(context.Context) member.MemoryClaim) {}
 
 func (f *fakeStore) LeaderSilence() time.Duration { return time.Duration(f.leaderSilence.Load()) }
 
@@ -356,12 +350,7 @@ func (f *fakeStore) LinearizableMembers(context.Context) ([]member.Info, error) 
 	return f.Members(), nil
 }
 
-func (f *fakeStore) CompactWait(_ context.Context, rev int64) error {
-	if f.onCompactWait != nil {
-		f.onCompactWait(rev)
-	}
-	return f.compactWaitErr
-}
+func (f *fakeStore) CompactWait(context.Context, int64) error { return f.compactWaitErr }
 
 func (f *fakeStore) Defragment(context.Context) error { return f.compactWaitErr }
 
@@ -412,15 +401,6 @@ func testContext(tb testing.TB) context.Context {
 	return ctx
 }
 
-// tapWith calls s.tap for a Put that carries the given client version.
-func tapWith(s *Server, version string) error {
-	_, err := s.tap(context.Background(), &tap.Info{
-		FullMethodName: pb.KV_Put_FullMethodName,
-		Header:         metadata.Pairs(rpctypes.MetadataClientAPIVersionKey, version),
-	})
-	return err
-}
-
 // Short names for the tests of claims.
 var (
 	errAnswerTooLong = rpcerr.ErrAnswerTooLong
@@ -437,8 +417,8 @@ func withEachPath(t *testing.T, test func(t *testing.T, choosePath func(*Server)
 // disableBatches gives each call a goroutine of its own.
 func disableBatches(s *Server) {
 	s.grpc.HandleBatch(func(calls []*transport.Call) {
-		for _, call := range calls {
-			call.Serve()
+		for _, c := range calls {
+			c.Serve()
 		}
 	})
 }

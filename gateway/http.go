@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"context"
 	"crypto/x509"
 	"errors"
 	"math"
@@ -16,12 +17,14 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/service"
 	"github.com/pebbledash/pebbledash/gateway/serving/health"
 	"github.com/pebbledash/pebbledash/gateway/serving/httpaccess"
 	"github.com/pebbledash/pebbledash/gateway/serving/jsonapi"
 	"github.com/pebbledash/pebbledash/gateway/serving/pages"
 	"github.com/pebbledash/pebbledash/pkg/entrance"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
 // initHTTP builds two HTTP servers: one for the client ports, and one for the metrics listeners.
@@ -30,7 +33,7 @@ func (s *Server) initHTTP() {
 	s.access = httpaccess.New(httpaccess.Config{
 		Origins: cfg.CORSOrigins, Hosts: cfg.HostWhitelist, OwnHosts: cfg.OwnHosts, Logger: s.Log, Clock: s.Clock,
 	})
-	checker := health.New(probeTarget{s.serviceBase}, cfg.Registerer, s.Log)
+	checker := health.New(probeTarget{s}, cfg.Registerer, s.Log)
 	etcd := pages.Etcd{
 		ServerVersion: service.ServerVersion, ClusterVersion: service.ClusterVersion, StorageVersion: service.StorageVersion,
 		Metrics:   promhttp.InstrumentMetricHandler(cfg.Registerer, promhttp.HandlerFor(cfg.Gatherer, promhttp.HandlerOpts{})),
@@ -42,7 +45,7 @@ func (s *Server) initHTTP() {
 	s.clientPages = pages.NewMux(etcd)
 	checker.Install(s.clientPages)
 	if !cfg.DisableJSON {
-		s.clientPages.Handle(jsonapi.Path, s.claimJSON(jsonapi.New(s.lifetime, jsonapi.Config{
+		s.clientPages.Handle(jsonapi.Path, s.claims.ClaimJSON(jsonapi.New(s.lifetime, jsonapi.Config{
 			Dial: s.loopback.Untrusted, MaxMessageBytes: cfg.MaxRequestBytes + recvOverhead, AllowsOrigin: s.access.AllowsOrigin, Logger: s.Log,
 			IsMemoryWanted: s.isMemoryWanted,
 		})))
@@ -149,4 +152,48 @@ func (s *Server) ignoresCommonName(r *http.Request) bool {
 	return slices.ContainsFunc(r.TLS.VerifiedChains, func(chain []*x509.Certificate) bool {
 		return len(chain) > 0 && chain[0].Subject.CommonName != ""
 	})
+}
+
+// storeChecks returns the store's own readiness checks.
+func (s *Server) storeChecks() (checks []health.Check) {
+	for _, c := range s.store.Checks() {
+		checks = append(checks, health.Check{Name: c.Name, Run: c.Run})
+	}
+	return checks
+}
+
+// healthKey is the key that a health probe reads. The key need not exist.
+var healthKey = []byte("health")
+
+// probeTarget implements health.Member.
+type probeTarget struct{ *Server }
+
+func (p probeTarget) Alive() error { return rpcerr.ToGRPC(p.store.Alive(healthKey)) }
+
+func (p probeTarget) HasLeader() bool { return p.store.Leader() != 0 }
+
+func (p probeTarget) IsLearner() bool { return p.store.Status().IsLearner }
+
+func (p probeTarget) Alarms() (names []string) {
+	for _, a := range p.Base.Alarms.Current.Load().Members() {
+		names = append(names, a.Alarm.String())
+	}
+	return names
+}
+
+func (p probeTarget) Read(ctx context.Context, serializable bool) error {
+	if p.IsStopping() {
+		return errors.New("the member is stopping")
+	}
+	if p.cfg.Serving != nil {
+		select {
+		case <-p.cfg.Serving:
+		default:
+			return errors.New("the member is not serving clients yet")
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, p.cfg.RequestTimeout)
+	defer cancel()
+	_, err := p.store.Read(ctx, &evaluate.Range{Key: healthKey, Limit: 1, KeysOnly: true}, serializable, evaluate.TableVersion{})
+	return rpcerr.ToGRPC(err)
 }

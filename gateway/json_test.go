@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/gorilla/websocket"
-	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/peer"
@@ -56,7 +55,7 @@ func TestJSONCallsCountInGRPCMetrics(t *testing.T) {
 	var r pb.PutResponse
 	require.NoError(t, protojson.Unmarshal([]byte(body), &r))
 	requireHeader(t, r.Header)
-	require.InDelta(t, 2, testutil.ToFloat64(s.metrics.methods[pb.KV_Put_FullMethodName].started), 0)
+	require.InDelta(t, 2, sumOfMetric(t, s.cfg.Gatherer, "grpc_server_started_total", "Put"), 0)
 }
 
 func TestJSONAfterClose(t *testing.T) {
@@ -226,8 +225,8 @@ func TestMalformedJSONWatchEnds(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			w := serveWatch(t, Config{})
 			conn := send(t, w.addr)
-			started := w.server.metrics.methods[pb.Watch_Watch_FullMethodName].started
-			require.Eventually(t, func() bool { return testutil.ToFloat64(started) == 2 }, time.Minute, time.Millisecond,
+			started := func() float64 { return sumOfMetric(t, w.server.cfg.Gatherer, "grpc_server_started_total", "Watch") }
+			require.Eventually(t, func() bool { return started() == 2 }, time.Minute, time.Millisecond,
 				"the watch does not start beside that of serveWatch")
 			open := w.server.mux.Connections().NumOpen()
 			require.NoError(t, conn.Close())

@@ -11,6 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/service/kvsvc"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/lease"
@@ -85,7 +86,7 @@ func (b batchedLeases) LeaseRenewBatch(_ context.Context, ids []int64) ([]int64,
 
 // renewalStream requests the leases 1 to n, and collects the answers.
 type renewalStream struct {
-	keepAliveStream
+	pb.Lease_LeaseKeepAliveServer
 	t       *testing.T
 	n, last int64
 	drained chan struct{}
@@ -113,7 +114,7 @@ func TestRenewalsShareRoundTrips(t *testing.T) {
 	stream := &renewalStream{t: t, n: 1000, drained: make(chan struct{})}
 	store := batchedLeases{newFakeStore(), stream.drained, new(atomic.Int64)}
 	s, _ := serve(t, Config{}, store)
-	require.NoError(t, (&leaseServer{serviceBase: s.serviceBase}).LeaseKeepAlive(stream))
+	require.NoError(t, kvsvc.NewLeaseServer(s.kv, nil, nil).LeaseKeepAlive(stream))
 	require.Len(t, stream.answers, 1000)
 	for i, r := range stream.answers {
 		require.EqualValues(t, i+1, r.ID)

@@ -22,8 +22,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
-	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/gateway/internal/pbencode"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/kvsvc"
 	"github.com/pebbledash/pebbledash/gateway/internal/stall"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -64,7 +64,7 @@ func manyKVs(n, bytes int) (kvs []*mvccpb.KeyValue) {
 func TestLongLists(t *testing.T) {
 	kvs := manyKVs(3000, 1000)
 	kvs[7].Value = nil
-	kvs[8].Value = make([]byte, 3*streamChunkBytes)
+	kvs[8].Value = make([]byte, 3*kvsvc.DefaultChunkBytes)
 	store := longStore(kvs)
 	l, err := admission.New(admission.Config{MaxInflight: 16})
 	require.NoError(t, err)
@@ -134,6 +134,7 @@ func TestLongListIsEmpty(t *testing.T) {
 
 // Padding never pushes a list over the default limit of gRPC clients.
 func TestPaddingFits(t *testing.T) {
+	const grpcDefaultLimit = 4 << 20
 	kvs := manyKVs(20, 210_000)
 	store := longStore(kvs)
 	l, err := admission.New(admission.Config{MaxInflight: 16})
@@ -182,7 +183,7 @@ func TestUnreadListsUseBoundedMemory(t *testing.T) {
 	const (
 		lists = 16
 		keys  = 1000
-		most  = 4 * streamChunkBytes
+		most  = 4 * kvsvc.DefaultChunkBytes
 	)
 	store := longStore(nil)
 	manual := clock.NewManual(time.Unix(1, 0))
@@ -221,19 +222,9 @@ func TestUnreadListsUseBoundedMemory(t *testing.T) {
 	require.Less(t, heap()-before, int64(lists*most))
 }
 
-func TestPadding(t *testing.T) {
-	for n := minPadding; n < 100; n++ {
-		b := appendPadding(nil, n)
-		require.Len(t, b, n)
-		got := new(pb.RangeResponse)
-		require.NoError(t, proto.Unmarshal((&grpccodec.ListEnd{Count: 7}).AppendSuffix(b), got))
-		require.True(t, proto.Equal(&pb.RangeResponse{Count: 7}, got))
-	}
-}
-
 // A list obeys a CORRUPT alarm that was raised after its admission, while it waited for a CPU slot.
 func TestCorruptAlarmBeforeListIsRead(t *testing.T) {
-	for name, bytes := range map[string]int64{"in memory": maxInMemoryBytes, "in parts": 4 * maxInMemoryBytes} {
+	for name, bytes := range map[string]int64{"in memory": 256 << 10, "in parts": 1 << 20} {
 		t.Run(name, func(t *testing.T) {
 			l, err := admission.New(admission.Config{MaxInflight: 16})
 			require.NoError(t, err)

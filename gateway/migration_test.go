@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/service/servicetest"
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/auth"
@@ -62,7 +63,7 @@ func TestMigrationCallTimesOut(t *testing.T) {
 
 // An idle Mirror stream does not delay the server's stop.
 func TestStopEndsMirror(t *testing.T) {
-	s, addr := serve(t, Config{}, openMember(t, engine.NewMem(), nil))
+	s, addr := serve(t, Config{}, servicetest.OpenMember(t, engine.NewMem(), nil))
 	client := migrationpb.NewMigrationClient(dial(t, addr))
 	_, err := client.Begin(testContext(t), &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: 1}})
 	require.NoError(t, err)
@@ -79,7 +80,7 @@ func TestStopEndsMirror(t *testing.T) {
 
 // A CORRUPT alarm blocks a migration's Mirror and Finish calls, as it blocks other writes. Abort still works.
 func TestMigrationDuringCorruptAlarm(t *testing.T) {
-	m := openMember(t, engine.NewMem(), nil)
+	m := servicetest.OpenMember(t, engine.NewMem(), nil)
 	s, addr := serve(t, Config{}, m)
 	client := migrationpb.NewMigrationClient(dial(t, addr))
 	_, err := client.Begin(testContext(t), &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: 1}})
@@ -113,7 +114,7 @@ func TestHistoryAfterAbort(t *testing.T) {
 		{"during the copy of a gap", []int64{4, 80}, 10, 10},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			m := openMember(t, engine.NewMem(), nil)
+			m := servicetest.OpenMember(t, engine.NewMem(), nil)
 			_, addr := serve(t, Config{}, m)
 			ctx := testContext(t)
 			client := migrationpb.NewMigrationClient(dial(t, addr))

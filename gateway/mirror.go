@@ -16,6 +16,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/internal/call"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/migrationsvc"
 	"github.com/pebbledash/pebbledash/gateway/internal/users"
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
@@ -32,7 +33,7 @@ var (
 
 // mirrorRefusal returns an error if a mirror must not serve the method at present.
 func mirrorRefusal(mirror Mirror, method string) error {
-	if mirror == nil || mirror.IsPromoted() {
+	if mirror.IsPromoted() {
 		return nil
 	}
 	if method == pb.Cluster_MemberAdd_FullMethodName {
@@ -49,31 +50,19 @@ func mirrorRefusal(mirror Mirror, method string) error {
 	return nil
 }
 
-// addMirrorWatch lets [Destination.EndWatches] end a client's watch stream.
-func (s *Server) addMirrorWatch(ss *serverStream) {
-	if users.IsOwner(ss.ctx) {
-		return
-	}
-	s.mirrorWatches.add(ss)
-	// The replay may have begun since the stream passed the tap.
-	if err := mirrorRefusal(s.cfg.Mirror, pb.Watch_Watch_FullMethodName); err != nil {
-		ss.cancel(err)
-	}
-}
-
 // A Destination lets a mirror's [Mirror] write to the member in whose process it runs.
 type Destination struct {
-	migration *migrationsvc.Server
-	watches   *streamSet
-	server    *grpc.Server
-	pipe      *bufconn.Listener
+	migration   *migrationsvc.Server
+	interceptor *call.Interceptor
+	server      *grpc.Server
+	pipe        *bufconn.Listener
 }
 
 // newDestination returns a Destination whose server has no services yet. Its calls pass no tap, and have no limit of size.
 func (s *Server) newDestination() *Destination {
 	options := append(s.options(ownerCredentials{insecure.NewCredentials()}),
 		grpc.MaxRecvMsgSize(math.MaxInt32), grpc.StaticStreamWindowSize(streamWindow))
-	return &Destination{watches: &s.mirrorWatches, server: grpc.NewServer(options...), pipe: bufconn.Listen(streamWindow / 4)}
+	return &Destination{interceptor: s.interceptor, server: grpc.NewServer(options...), pipe: bufconn.Listen(streamWindow / 4)}
 }
 
 // Destination returns nil unless Config.Mirror is set.
@@ -93,7 +82,7 @@ func (d *Destination) ReplaceUsers(ctx context.Context, rows []*migrationpb.Row)
 }
 
 // EndWatches ends the watch streams of all clients. Call it before a gap is filled, whose changes are not the source's.
-func (d *Destination) EndWatches() { d.watches.end(errIncompleteCopy) }
+func (d *Destination) EndWatches() { d.interceptor.EndWatches(errIncompleteCopy) }
 
 // Promote raises the revision to the given one, compacts it, and ends the migration. It may be repeated.
 //

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"hash/maphash"
 	"math"
 	"net"
 	"net/http"
@@ -17,19 +16,22 @@ import (
 	"google.golang.org/grpc/health"
 	"google.golang.org/grpc/keepalive"
 
+	"github.com/pebbledash/pebbledash/gateway/admission"
 	"github.com/pebbledash/pebbledash/gateway/internal/alarms"
+	"github.com/pebbledash/pebbledash/gateway/internal/call"
 	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/gateway/internal/loopback"
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"github.com/pebbledash/pebbledash/gateway/internal/service"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/historysvc"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/kvsvc"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/searchsvc"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/watchsvc"
 	"github.com/pebbledash/pebbledash/gateway/internal/stall"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 	"github.com/pebbledash/pebbledash/gateway/serving/connmux"
 	"github.com/pebbledash/pebbledash/gateway/serving/httpaccess"
 	"github.com/pebbledash/pebbledash/gateway/serving/pages"
-	"github.com/pebbledash/pebbledash/pkg/throttle"
 	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -44,12 +46,19 @@ const (
 	loopbackWindow = 64 << 10
 )
 
-// Server serves etcd's protocol from a Store. It accepts calls, intercepts them, and passes them to the services.
+// Server serves etcd's protocol from a Store. It builds the services, and connects them to the listeners.
 type Server struct {
-	*serviceBase
+	service.Base
+	cfg     Config
+	store   Store
 	metrics *serverMetrics
-	tracer  *tracer
 	codec   *grpccodec.Codec
+	stalls  *stall.Monitor
+	// memory is the memory for requests. claims hands it out to calls.
+	memory      *memory.Budget
+	claims      *call.Claims
+	refusals    *call.RefusalLog
+	interceptor *call.Interceptor
 
 	mux *connmux.Mux
 	// grpc serves clients.
@@ -70,21 +79,10 @@ type Server struct {
 	clientPages, opsPages *pages.Mux
 	access                *httpaccess.Policy
 
-	kv      *kvServer
-	history *historysvc.Server
-	search  *searchsvc.Server
-
-	admitter *admitter
-	writer   *writer
-	// reader answers single-key reads in batches.
-	reader *batchReader
-	stalls *stall.Monitor
-
-	slowLogThrottle throttle.Throttle
-	// leaderStreams holds the streams that must end when the cluster has no leader.
-	leaderStreams streamSet
-	// mirrorWatches holds the watch streams that must end when a mirror begins to fill a gap.
-	mirrorWatches streamSet
+	kv              *kvsvc.Server
+	history         *historysvc.Server
+	search          *searchsvc.Server
+	resourceWatches *watchsvc.ResourceWatches
 
 	stopOnce sync.Once
 	// lifetime is cancelled when the server begins to stop.
@@ -97,25 +95,21 @@ type Server struct {
 // New returns a server for an open store. Call Stop or Close, even if Serve was never called.
 func New(cfg Config, store Store) *Server {
 	cfg = cfg.withDefaults()
-	s := &Server{codec: new(grpccodec.Codec), health: health.NewServer()}
+	s := &Server{cfg: cfg, store: store, codec: new(grpccodec.Codec), health: health.NewServer()}
 	s.lifetime, s.endLifetime = context.WithCancel(context.Background())
+	s.memory = memory.NewBudget(int(cfg.RequestMemoryBytes))
+	s.refusals = call.NewRefusalLog(cfg.Logger, cfg.Clock)
+	maxSmallBytes := max(cfg.MaxRequestBytes, defaultMaxRequestBytes) + recvOverhead
+	s.claims = call.NewClaims(s.memory, cfg.Planes, cfg.MaxRequestBytes, maxSmallBytes, s.refusals)
+	store.LimitMemory(func(ctx context.Context) member.MemoryClaim { return s.claims.New(ctx, service.ForwardedCopies) })
 	self := store.Status()
-	s.serviceBase = &serviceBase{
-		Base: service.Base{
-			Position: store, ClusterID: self.ClusterID, MemberID: self.MemberID,
-			Log: cfg.Logger, Clock: cfg.Clock, Stopping: s.lifetime.Done(),
-		},
-		cfg: cfg, store: store, flowSeed: maphash.MakeSeed(),
-		memory: memory.NewBudget(int(cfg.RequestMemoryBytes)), refusals: &refusalLog{log: cfg.Logger, clock: cfg.Clock},
-	}
-	s.Reserve = s.reserve
-	s.Lend = s.lend
-	if m, ok := store.(*member.Member); ok {
-		m.LimitMemory(func(ctx context.Context) member.MemoryClaim { return s.newClaim(ctx, service.ForwardedCopies) })
+	s.Base = service.Base{
+		Position: store, ClusterID: self.ClusterID, MemberID: self.MemberID, Log: cfg.Logger, Clock: cfg.Clock,
+		Stopping: s.lifetime.Done(), Reserve: s.claims.Reserve, Lend: s.claims.Lend,
 	}
 	s.loopback = loopback.New(
 		func(l net.Listener) { s.background.Go(func() { _ = s.inner.Serve(l) }) },
-		grpc.WithUnaryInterceptor(interceptJSONCall), grpc.WithStreamInterceptor(interceptJSONStream),
+		grpc.WithUnaryInterceptor(call.InterceptJSONCall), grpc.WithStreamInterceptor(call.InterceptJSONStream),
 		grpc.WithStaticStreamWindowSize(loopbackWindow), grpc.WithStaticConnWindowSize(connWindow))
 	s.Users = newAuthority(&cfg, store, s.Stopping)
 	s.mux = connmux.New(connmux.Config{
@@ -124,35 +118,71 @@ func New(cfg Config, store Store) *Server {
 	})
 	s.metrics = newServerMetrics(&cfg, s.codec, s.mux.Connections(), s.Users)
 	registerMemoryMetrics(cfg.Registerer, s.memory)
-	s.tracer = newTracer(&cfg)
 	s.Alarms = alarms.New(store, cfg.Routes, cfg.Logger, s.metrics.alarms)
 	s.stalls = stall.NewMonitor(s.Log, s.Clock, s.metrics.stalledStreams)
+	s.interceptor = s.newInterceptor()
 	s.grpc = s.newGRPCServer()
-	s.inner = grpc.NewServer(append(s.options(loopback.Credentials()), grpc.InTapHandle(s.tap), grpc.StaticStreamWindowSize(streamWindow))...)
+	s.inner = grpc.NewServer(append(s.options(loopback.Credentials()),
+		grpc.InTapHandle(s.interceptor.Tap), grpc.StaticStreamWindowSize(streamWindow))...)
 	if cfg.Mirror != nil {
 		s.destination = s.newDestination()
 	}
 	s.registerServices()
-	s.metrics.addMethods(&cfg, s.grpc)
-	s.enableAsync(s.grpc)
-	if cfg.MemoryLimitBytes > 0 {
-		stop := &backstop{serviceBase: s.serviceBase, measure: memory.ReadUsage, shed: s.grpc.Shed}
-		s.background.Go(func() { stop.run(s.lifetime) })
-	}
-
+	s.interceptor.AddMethods(s.grpc.GetServiceInfo())
 	s.initHTTP()
+	s.startBackground()
+	return s
+}
+
+// startBackground starts the goroutines that live as long as the server.
+func (s *Server) startBackground() {
+	cfg := &s.cfg
+	if cfg.MemoryLimitBytes > 0 {
+		backstop := &call.Backstop{
+			Budget: s.memory, LimitBytes: cfg.MemoryLimitBytes, Measure: memory.ReadUsage, ShrinkCaches: cfg.ShrinkCaches,
+			Shed: s.grpc.Shed, Log: s.Log,
+		}
+		s.background.Go(func() { backstop.Run(s.lifetime) })
+	}
 	if d := s.destination; d != nil {
 		s.background.Go(func() { _ = d.server.Serve(d.pipe) })
 	}
-	s.background.Go(s.monitorLeader)
-	s.startQuotaMonitor()
+	s.background.Go(s.interceptor.MonitorLeader)
+	quotas := kvsvc.NewQuotaMonitor(s.kv)
+	s.background.Go(func() { quotas.Run(s.lifetime) })
 	if cfg.CorruptCheckTime > 0 || cfg.CompactHashCheckTime > 0 {
-		monitor := corruptionMonitor{s.serviceBase}
-		compacted := store.Compacted()
-		s.background.Go(func() { monitor.run(s.lifetime, compacted) })
+		compacted := s.store.Compacted()
+		s.background.Go(func() { s.newCorruptionMonitor().Run(s.lifetime, compacted) })
 	}
 	s.background.Go(func() { _ = s.http.Serve(s.mux.HTTPListener()) })
-	return s
+}
+
+func (s *Server) newInterceptor() *call.Interceptor {
+	var checkMethod func(string) error
+	if s.cfg.Mirror != nil {
+		checkMethod = func(method string) error { return mirrorRefusal(s.cfg.Mirror, method) }
+	}
+	return call.NewInterceptor(&s.Base, call.Config{
+		Store:    s.store,
+		Claims:   s.claims,
+		Refusals: s.refusals,
+		Codec:    s.codec,
+		Stalls:   s.stalls,
+		Loopback: s.loopback,
+		// The KV service is built later, because it needs the interceptor.
+		ServeList: func(ctx context.Context, v admission.Visit, req any, handler grpc.UnaryHandler) (any, error) {
+			return s.kv.ServeList(ctx, v, req, handler)
+		},
+		CheckMethod:      checkMethod,
+		Admission:        s.cfg.Admission,
+		ElectionTimeout:  s.cfg.ElectionTimeout,
+		SlowRequest:      s.cfg.SlowRequest,
+		TracerProvider:   s.cfg.TracerProvider,
+		TracesPerMillion: s.cfg.TracesPerMillion,
+		Routes:           s.cfg.Routes,
+		ExtensiveMetrics: s.cfg.ExtensiveMetrics,
+		Registerer:       s.cfg.Registerer,
+	})
 }
 
 func (s *Server) newGRPCServer() *transport.Server {
@@ -166,11 +196,11 @@ func (s *Server) newGRPCServer() *transport.Server {
 		Codec:             s.codec,
 		DecodeNoCopy:      s.codec.UnmarshalNoCopy,
 		EncodeShort:       s.codec.AppendShort,
-		Tap:               s.tap,
-		Unary:             s.unary,
-		Stream:            s.stream,
+		Tap:               s.interceptor.Tap,
+		Unary:             s.interceptor.Unary,
+		Stream:            s.interceptor.Stream,
 		Memory:            s.memory,
-		FlowOf:            func(method string, start []byte) uint64 { return s.flowOf(grpccodec.PeekKey(method, start)) },
+		FlowOf:            func(method string, start []byte) uint64 { return s.claims.FlowOf(grpccodec.PeekKey(method, start)) },
 		ErrNoMemory:       rpctypes.ErrGRPCRequestTooManyRequests,
 		Stalled:           s.stalls.Count,
 		HTTP:              plainHTTP,
@@ -189,8 +219,8 @@ func (s *Server) options(creds credentials.TransportCredentials) []grpc.ServerOp
 		grpc.Creds(creds),
 		grpc.ForceServerCodecV2(s.codec),
 		experimental.BufferPool(&s.codec.Buffers),
-		grpc.UnaryInterceptor(s.unary),
-		grpc.StreamInterceptor(s.stream),
+		grpc.UnaryInterceptor(s.interceptor.Unary),
+		grpc.StreamInterceptor(s.interceptor.Stream),
 		grpc.MaxRecvMsgSize(s.cfg.MaxRequestBytes + recvOverhead),
 		grpc.MaxSendMsgSize(math.MaxInt32),
 		grpc.ConnectionTimeout(s.cfg.HandshakeTimeout),
@@ -306,7 +336,7 @@ func (s *Server) ReloadRecords() {
 // ProgressWanted requests a progress notification from this member's watches on a resource, such as /registry/pods.
 // Each watch sends the notification when it reaches the given revision. ProgressWanted does not block.
 func (s *Server) ProgressWanted(root []byte, revision int64) {
-	s.kv.resourceWatches.WantProgress(root, revision)
+	s.resourceWatches.WantProgress(root, revision)
 }
 
 // QuotaReached reports whether a NOSPACE alarm is raised. During this alarm, admission control favours deletes and

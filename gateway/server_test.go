@@ -8,13 +8,11 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -324,7 +322,7 @@ func TestSlowDeleteIsRetried(t *testing.T) {
 func TestRequireLeader(t *testing.T) {
 	store := newFakeStore()
 	manual := clock.NewManual(time.Unix(0, 0))
-	s, addr := serve(t, Config{Clock: manual, ElectionTimeout: time.Second}, store)
+	_, addr := serve(t, Config{Clock: manual, ElectionTimeout: time.Second}, store)
 	cc := dial(t, addr)
 	ctx := testContext(t)
 	strict := metadata.AppendToOutgoingContext(ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
@@ -361,7 +359,6 @@ func TestRequireLeader(t *testing.T) {
 	store.leaderSilence.Store(int64(time.Second))
 	requireRPC(t, rpctypes.ErrGRPCNoLeader, openStrict())
 	store.leaderSilence.Store(int64(3900 * time.Millisecond))
-	require.False(t, s.isLeaderSilentFor(leaderlessTimeouts))
 	require.NoError(t, stream.Send(&pb.LeaseKeepAliveRequest{ID: 1}))
 	_, err = stream.Recv()
 	require.NoError(t, err)
@@ -383,58 +380,10 @@ func TestRequireLeader(t *testing.T) {
 	requireRPC(t, rpctypes.ErrGRPCNoLeader, err)
 	requireRPC(t, rpctypes.ErrGRPCNoLeader, openStrict())
 	store.leader.Store(1)
-	require.False(t, s.lacksLeader(true))
+	require.NoError(t, openStrict())
 	require.NoError(t, lenient.Send(&pb.LeaseKeepAliveRequest{ID: 1}))
 	_, err = lenient.Recv()
 	require.NoError(t, err)
-}
-
-func TestBadClientVersion(t *testing.T) {
-	s := New(Config{}, newFakeStore())
-	t.Cleanup(s.Close)
-	// Call tap directly, because gRPC's client refuses to send a version that is not valid UTF-8.
-	require.Equal(t, rpctypes.ErrGRPCInvalidClientAPIVersion, tapWith(s, "\xff"))
-	require.NoError(t, tapWith(s, "3.7.0"))
-	require.NoError(t, tapWith(s, strings.Repeat("x", 100_000)))
-	for i := range 2 * maxClientVersions {
-		require.NoError(t, tapWith(s, fmt.Sprint("made up ", i)))
-	}
-	families, err := s.cfg.Gatherer.Gather()
-	require.NoError(t, err)
-	for _, f := range families {
-		if f.GetName() == "etcd_server_client_requests_total" {
-			require.LessOrEqual(t, len(f.Metric), 2*(maxClientVersions+1))
-			require.GreaterOrEqual(t, len(f.Metric), 2*maxClientVersions)
-			for _, m := range f.Metric {
-				for _, l := range m.Label {
-					require.LessOrEqual(t, len(l.GetValue()), maxClientVersionLen)
-				}
-			}
-			return
-		}
-	}
-	t.Fatal("etcd_server_client_requests_total is missing")
-}
-
-// Two overlapping calls with the same new version count as one version toward maxClientVersions.
-func TestClientVersionIsCountedOnce(t *testing.T) {
-	var m serverMetrics
-	overlapped := false
-	// Prometheus calls this while the first call creates its counters, before that call has stored them.
-	secondCall := func(version string) string {
-		if !overlapped {
-			overlapped = true
-			m.countVersion(version, false)
-		}
-		return version
-	}
-	m.clientRequests = prometheus.V2.NewCounterVec(prometheus.CounterVecOpts{ //nolint:promlinter // It lacks the V2 API.
-		CounterOpts:    prometheus.CounterOpts{Name: "requests_total"},
-		VariableLabels: prometheus.ConstrainedLabels{{Name: "type"}, {Name: "version", Constraint: secondCall}},
-	})
-	m.countVersion("3.7.0", false)
-	require.True(t, overlapped)
-	require.EqualValues(t, 1, m.versionCount.Load())
 }
 
 func TestStopWaitsForCallsAndEndsStreams(t *testing.T) {

@@ -12,12 +12,14 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/service/backupsvc"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/clustersvc"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/historysvc"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/kvsvc"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/locksvc"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/maintenancesvc"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/migrationsvc"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/planesvc"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/searchsvc"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/watchsvc"
+	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 	"github.com/pebbledash/pebbledash/gateway/lockpb"
 	"github.com/pebbledash/pebbledash/gateway/memberpb"
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
@@ -26,15 +28,9 @@ import (
 
 // registerServices builds the services, and registers them with all gRPC servers.
 func (s *Server) registerServices() {
-	base := s.serviceBase
-	resourceWatches := watchsvc.NewResourceWatches(s.cfg.Planes, s.store)
+	s.resourceWatches = watchsvc.NewResourceWatches(s.cfg.Planes, s.store)
 	clients := locksvc.Clients{Loopback: s.loopback, Lifetime: s.lifetime}
-	s.writer = newWriter(base, resourceWatches)
-	s.admitter = &admitter{serviceBase: base, tracer: s.tracer, codec: s.codec, stalls: s.stalls}
-
-	s.kv = &kvServer{
-		serviceBase: base, writer: s.writer, admitter: s.admitter, resourceWatches: resourceWatches, buffers: &s.codec.Buffers,
-	}
+	s.kv = s.newKVService()
 	s.history = &historysvc.Server{
 		Base: &s.Base, Store: s.store, Authors: s.cfg.Authors, StreamChunkBytes: s.cfg.StreamChunkBytes,
 		Running: make(chan struct{}, historysvc.MaxHistoryReads),
@@ -43,10 +39,10 @@ func (s *Server) registerServices() {
 		s.history.AwaitSource = s.cfg.Mirror.AwaitSource
 	}
 	s.search = &searchsvc.Server{Base: &s.Base, Planes: s.cfg.Planes, Search: s.cfg.Search}
-	lease := &leaseServer{serviceBase: base, writer: s.writer, failures: s.metrics.keepAliveFailures}
+	lease := kvsvc.NewLeaseServer(s.kv, s.metrics.keepAliveFailures.receive, s.metrics.keepAliveFailures.send)
 	maintenance := s.newMaintenanceService()
 	migration := s.newMigrationService()
-	watch := s.startWatchService(resourceWatches)
+	watch := s.startWatchService()
 
 	servers := []grpc.ServiceRegistrar{s.grpc, s.inner}
 	if s.destination != nil {
@@ -77,21 +73,43 @@ func (s *Server) registerServices() {
 		// server.
 		healthpb.RegisterHealthServer(g, s.health)
 	}
+	s.grpc.HandleBatch(func(calls []*transport.Call) { s.kv.ServeBatch(calls) }, kvsvc.BatchMethods()...)
 }
 
-func (s *Server) startWatchService(resources *watchsvc.ResourceWatches) pb.WatchServer {
+func (s *Server) newKVService() *kvsvc.Server {
+	return kvsvc.New(&s.Base, s.store, kvsvc.Config{
+		Interceptor:      s.interceptor,
+		Claims:           s.claims,
+		Memory:           s.memory,
+		Codec:            s.codec,
+		Stalls:           s.stalls,
+		Resources:        s.resourceWatches,
+		Admission:        s.cfg.Admission,
+		MaxRequestBytes:  s.cfg.MaxRequestBytes,
+		MaxTxnOps:        s.cfg.MaxTxnOps,
+		StreamChunkBytes: s.cfg.StreamChunkBytes,
+		RequestTimeout:   s.cfg.RequestTimeout,
+		ElectionTimeout:  s.cfg.ElectionTimeout,
+		QuotaBytes:       s.cfg.QuotaBytes,
+		GroupQuotaBytes:  s.cfg.GroupQuotaBytes,
+		PlaneQuotas:      s.cfg.PlaneQuotas,
+		Routes:           s.cfg.Routes,
+	})
+}
+
+func (s *Server) startWatchService() pb.WatchServer {
 	if s.cfg.Hub == nil {
 		return pb.UnimplementedWatchServer{}
 	}
 	watch := watchsvc.New(s.lifetime, &s.Base, watchsvc.Config{
 		Store:            s.store,
 		Hub:              s.cfg.Hub,
-		Resources:        resources,
+		Resources:        s.resourceWatches,
 		Memory:           s.memory,
-		FlowOf:           s.flowOf,
+		FlowOf:           s.claims.FlowOf,
 		Stalls:           s.stalls,
 		Codec:            s.codec,
-		OnRefusal:        s.refusals.add,
+		OnRefusal:        s.refusals.Add,
 		ProgressInterval: s.cfg.WatchProgressInterval,
 		FragmentBytes:    s.cfg.MaxRequestBytes + recvOverhead,
 		MaxResponseBytes: s.cfg.MaxWatchResponseBytes,
@@ -112,20 +130,26 @@ func (s *Server) newAuthService() *authsvc.Server {
 func (s *Server) newMaintenanceService() *maintenancesvc.Server {
 	return &maintenancesvc.Server{
 		Base: &s.Base, Store: s.store, QuotaBytes: s.cfg.QuotaBytes, RequestTimeout: s.cfg.RequestTimeout,
-		NewCopyGuard: s.newCopyGuard,
+		NewCopyGuard: s.interceptor.NewCopyGuard,
+	}
+}
+
+func (s *Server) newCorruptionMonitor() *maintenancesvc.CorruptionMonitor {
+	return &maintenancesvc.CorruptionMonitor{
+		Base: &s.Base, Store: s.store, CorruptCheckTime: s.cfg.CorruptCheckTime, CompactHashCheckTime: s.cfg.CompactHashCheckTime,
 	}
 }
 
 func (s *Server) newMigrationService() *migrationsvc.Server {
 	return &migrationsvc.Server{
 		Base: &s.Base, Store: s.store, RequestTimeout: s.cfg.RequestTimeout, OwnMirror: s.cfg.Mirror,
-		LowSpaceWarning: s.writer.lowSpaceWarning, Imports: make(chan struct{}, migrationsvc.MaxImports),
+		LowSpaceWarning: s.kv.LowSpaceWarning, Imports: make(chan struct{}, migrationsvc.MaxImports),
 	}
 }
 
 func (s *Server) newBackupService() *backupsvc.Server {
 	return &backupsvc.Server{
 		Base: &s.Base, Store: s.store, ProductVersion: s.cfg.ProductVersion,
-		NewCopyGuard: s.newCopyGuard, ChangeSets: s.metrics.changeSets, Rehearsal: s.metrics.rehearsal,
+		NewCopyGuard: s.interceptor.NewCopyGuard, ChangeSets: s.metrics.changeSets, Rehearsal: s.metrics.rehearsal,
 	}
 }

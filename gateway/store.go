@@ -3,7 +3,10 @@ package gateway
 import (
 	"context"
 	"io"
+	"time"
 
+	"github.com/pebbledash/pebbledash/gateway/controlplanes"
+	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/backup"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -64,8 +67,10 @@ type Store interface {
 	Leader() uint64
 	Term() uint64
 	IsLearner() bool
-	// IsFollowing reports whether the member has a leader, and receives the changes of all groups.
-	IsFollowing() bool
+	// LeaderSilence returns the time since the member last heard a leader.
+	LeaderSilence() time.Duration
+	// LimitMemory makes the writes that other members forward take their memory from claims.
+	LimitMemory(newClaim func(context.Context) member.MemoryClaim)
 	// Checks returns the store's readiness checks.
 	Checks() []member.Check
 	auth.Members
@@ -112,4 +117,13 @@ type Store interface {
 	CompactWait(ctx context.Context, rev int64) error
 	// Defragment waits until all compacted versions are durably deleted.
 	Defragment(ctx context.Context) error
+}
+
+// PlaneQuotas is the part of *controlplanes.Meter that the gateway uses.
+type PlaneQuotas interface {
+	Admits(op evaluate.Op, bytes int64) bool
+	CountRefusal(op evaluate.Op, bytes int64)
+	Reserve(op evaluate.Op, valueOf controlplanes.ValueFunc) (controlplanes.Reservation, error)
+	Reload(records controlplanes.RecordsFunc) error
+	Quotas() []*historypb.Quota
 }

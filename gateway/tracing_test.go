@@ -2,9 +2,6 @@ package gateway
 
 import (
 	"context"
-	"errors"
-	"os"
-	"strings"
 	"testing"
 	"time"
 
@@ -17,19 +14,12 @@ import (
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 	"go.opentelemetry.io/otel/trace"
-	"google.golang.org/grpc/metadata"
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
-)
-
-// These are the traceparent headers of a sampled call and of an unsampled call.
-const (
-	sampledParent   = "00-0123456789abcdef0123456789abcdef-00f067aa0ba902b7-01"
-	unsampledParent = "00-0123456789abcdef0123456789abcdef-00f067aa0ba902b7-00"
 )
 
 func recorder() (*tracetest.SpanRecorder, *sdktrace.TracerProvider) {
@@ -69,7 +59,7 @@ func TestSpans(t *testing.T) {
 	r, provider := recorder()
 	c := clock.NewManual(time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC))
 	store := newFakeStore()
-	_, addr := serve(t, Config{TracerProvider: provider, TracesPerMillion: million, Clock: c}, store)
+	_, addr := serve(t, Config{TracerProvider: provider, TracesPerMillion: 1_000_000, Clock: c}, store)
 	kv := pb.NewKVClient(dial(t, addr))
 	// spans waits until the call's span has ended, which happens only after the answer is sent. It returns the
 	// ended spans.
@@ -169,7 +159,7 @@ func testSpanOfQueue(t *testing.T, choosePath func(*Server)) { //nolint:thelper 
 	reg := prometheus.NewRegistry()
 	limits, err := admission.New(admission.Config{MaxInflight: 2, MaxMutatingInflight: 2, Registerer: reg})
 	require.NoError(t, err)
-	_, addr := serve(t, Config{TracerProvider: provider, TracesPerMillion: million, Admission: limits}, store, choosePath)
+	_, addr := serve(t, Config{TracerProvider: provider, TracesPerMillion: 1_000_000, Admission: limits}, store, choosePath)
 	kv := pb.NewKVClient(dial(t, addr))
 
 	release := make(chan struct{})
@@ -213,111 +203,4 @@ func testSpanOfQueue(t *testing.T, choosePath func(*Server)) { //nolint:thelper 
 	}
 	require.Eventually(t, func() bool { return queued() > 0 }, 10*time.Second, time.Millisecond)
 	require.Less(t, queued(), writes, "the first write must not be queued")
-}
-
-// TestSampling sends sampled calls, unsampled calls, and calls without a trace context.
-func TestSampling(t *testing.T) {
-	r, provider := recorder()
-	begin := func(perMillion int32, parent string) (*tracedCall, context.Context) {
-		cfg := Config{TracerProvider: provider, TracesPerMillion: perMillion}.withDefaults()
-		ctx := t.Context()
-		if parent != "" {
-			ctx = metadata.NewIncomingContext(ctx, metadata.Pairs("traceparent", parent, "tracestate", "a=b"))
-		}
-		ctx, call := newTracer(&cfg).begin(ctx, "/p.S/M")
-		return call, ctx
-	}
-	call, ctx := begin(0, sampledParent)
-	require.NotNil(t, call)
-	require.NotNil(t, tracing.From(ctx))
-	call.end(nil)
-	require.Len(t, r.Ended(), 1)
-	span := r.Ended()[0]
-	require.Equal(t, "0123456789abcdef0123456789abcdef", span.SpanContext().TraceID().String())
-	require.Equal(t, "00f067aa0ba902b7", span.Parent().SpanID().String())
-	require.True(t, span.Parent().IsRemote())
-	require.Equal(t, "a=b", span.SpanContext().TraceState().String())
-
-	for _, parent := range []string{unsampledParent, ""} {
-		call, ctx = begin(0, parent)
-		require.Nil(t, call)
-		require.Nil(t, tracing.From(ctx))
-	}
-	call, _ = begin(million, unsampledParent)
-	require.Nil(t, call, "the client's trace context disables sampling")
-	call, _ = begin(million, "")
-	require.NotNil(t, call)
-	call, _ = begin(0, "nonsense")
-	require.Nil(t, call)
-	call, _ = begin(million, "nonsense")
-	require.NotNil(t, call, "an invalid traceparent must be ignored")
-
-	n := 0
-	for range 10_000 {
-		if call, _ := begin(million/4, ""); call != nil {
-			n++
-		}
-	}
-	require.InDelta(t, 2500, n, 400)
-
-	cfg := Config{}.withDefaults()
-	require.Nil(t, newTracer(&cfg))
-	var none *tracedCall
-	none.end(errors.New("a call that is not traced"))
-}
-
-// Untraced calls cost almost no allocations.
-func TestUntracedCallAllocations(t *testing.T) {
-	_, provider := recorder()
-	cfg := Config{TracerProvider: provider}.withDefaults()
-	tr := newTracer(&cfg)
-	ctx := metadata.NewIncomingContext(t.Context(), metadata.Pairs("hasleader", "true"))
-	require.Zero(t, testing.AllocsPerRun(100, func() { _, _ = tr.begin(ctx, "/p.S/M") }))
-	ctx = metadata.NewIncomingContext(t.Context(), metadata.Pairs("traceparent", unsampledParent))
-	require.LessOrEqual(t, testing.AllocsPerRun(100, func() { _, _ = tr.begin(ctx, "/p.S/M") }), 1.0)
-}
-
-// TestChildSpansAreDocumented checks that the table of spans in docs/monitoring.md matches childSpans exactly.
-func TestChildSpansAreDocumented(t *testing.T) {
-	page, err := os.ReadFile("../docs/monitoring.md")
-	require.NoError(t, err)
-	_, table, _ := strings.Cut(string(page), "| span | from | to |\n| --- | --- | --- |\n")
-	var names []string
-	for line := range strings.Lines(table) {
-		name, ok := strings.CutPrefix(line, "| ")
-		if !ok {
-			break
-		}
-		name, _, _ = strings.Cut(name, " ")
-		names = append(names, name)
-	}
-	var want []string
-	for _, s := range childSpans {
-		want = append(want, s.name)
-	}
-	require.Equal(t, want, names)
-}
-
-func BenchmarkTracing(b *testing.B) {
-	provider := sdktrace.NewTracerProvider()
-	for _, c := range []struct {
-		name       string
-		perMillion int32
-		parent     string
-	}{{"not sampled", 0, ""}, {"parent not sampled", 0, unsampledParent}, {"sampled", million, ""}} {
-		b.Run(c.name, func(b *testing.B) {
-			cfg := Config{TracerProvider: provider, TracesPerMillion: c.perMillion}.withDefaults()
-			tr := newTracer(&cfg)
-			md := metadata.Pairs("hasleader", "true")
-			if c.parent != "" {
-				md.Set("traceparent", c.parent)
-			}
-			ctx := metadata.NewIncomingContext(b.Context(), md)
-			b.ReportAllocs()
-			for b.Loop() {
-				_, call := tr.begin(ctx, "/etcdserverpb.KV/Put")
-				call.end(nil)
-			}
-		})
-	}
 }

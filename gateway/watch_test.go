@@ -11,16 +11,15 @@ import (
 	"testing"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/metadata"
 
-	"github.com/pebbledash/pebbledash/gateway/internal/request"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/testing/kvreq"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -130,7 +129,7 @@ func TestWatchHalfClosed(t *testing.T) {
 	require.NoError(t, w.stream.CloseSend())
 	w.store.put(nil, "0")
 	require.Len(t, w.next().Events, 1)
-	require.InDelta(t, watches, testutil.ToFloat64(w.server.metrics.methods[pb.Watch_Watch_FullMethodName].received), 0)
+	require.InDelta(t, watches, sumOfMetric(t, w.server.cfg.Gatherer, "grpc_server_msg_received_total", "Watch"), 0)
 }
 
 func TestStopEndsWatch(t *testing.T) {
@@ -175,20 +174,30 @@ func TestCausesOfProgressReachWatches(t *testing.T) {
 	w.store.read = func(context.Context, evaluate.Op, bool) (evaluate.Result, error) {
 		return evaluate.Result{Revision: w.store.Revision()}, nil
 	}
+	var succeeds atomic.Bool
+	w.store.do = func(context.Context, evaluate.Op) (evaluate.Result, error) {
+		return evaluate.Result{Revision: w.store.Revision(), Succeeded: succeeds.Load()}, nil
+	}
 	w.create(&pb.WatchCreateRequest{Key: []byte("/r/pods/"), RangeEnd: []byte("/r/pods0"), ProgressNotify: true})
 
 	w.store.put(nil, "other")
-	_, err := pb.NewKVClient(dial(t, w.addr)).Range(testContext(t), &pb.RangeRequest{Key: []byte("/r/pods"), Limit: 1})
+	kv := pb.NewKVClient(dial(t, w.addr))
+	_, err := kv.Range(testContext(t), &pb.RangeRequest{Key: []byte("/r/pods"), Limit: 1})
 	require.NoError(t, err)
 	w.expectProgress(2)
 
 	w.store.put(nil, "other")
-	update := &evaluate.Txn{Compare: []evaluate.Compare{{Target: evaluate.CompareMod, Key: []byte("/r/pods/web/a")}}}
-	w.server.writer.writeResponse(update, &evaluate.Result{Revision: 3, Succeeded: true}, new(request.ReusedAnswers))
+	update := kvreq.KubeTxn("/r/pods/web/a", 1)
+	update.Failure = nil
+	succeeds.Store(true)
+	_, err = kv.Txn(testContext(t), update)
+	require.NoError(t, err)
 	for range 8 { // An update that has succeeded causes no notification. It would arrive during these round trips.
 		w.create(&pb.WatchCreateRequest{Key: []byte("a")})
 	}
-	w.server.writer.writeResponse(update, &evaluate.Result{Revision: 3}, new(request.ReusedAnswers))
+	succeeds.Store(false)
+	_, err = kv.Txn(testContext(t), update)
+	require.NoError(t, err)
 	w.expectProgress(3)
 
 	w.store.put(nil, "other")

@@ -9,6 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/servicetest"
 	"github.com/pebbledash/pebbledash/pkg/testing/kvreq"
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
@@ -22,7 +23,7 @@ func BenchmarkWrite(b *testing.B) {
 	for _, seats := range []int{200, 4} {
 		limiter, err := admission.New(admission.Config{MaxMutatingInflight: seats})
 		require.NoError(b, err)
-		_, addr := serve(b, Config{Admission: limiter}, openMember(b, engine.NewMem(), nil))
+		_, addr := serve(b, Config{Admission: limiter}, servicetest.OpenMember(b, engine.NewMem(), nil))
 		kv := pb.NewKVClient(dial(b, addr))
 		run := func(verb string, send func(context.Context) error) {
 			b.Run(fmt.Sprintf("seats=%d/%s", seats, verb), func(b *testing.B) {

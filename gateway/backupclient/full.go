@@ -96,7 +96,7 @@ type receiver struct {
 }
 
 // The member waits while a receiver reads back stored files, and ends a call that has kept it waiting too long
-// (gateway/stall_guard.go). So a receiver whose checkTime exceeds maxCheckTime fetches the files instead.
+// (gateway/internal/call/stall_guard.go). So a receiver whose checkTime exceeds maxCheckTime fetches the files instead.
 const (
 	maxCheckTime = 2 * time.Minute
 	checkCredit  = 10 * time.Second

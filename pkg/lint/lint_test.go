@@ -134,6 +134,9 @@ func check(from, imp string) string {
 	if top(from) != top(to) && layer[top(from)] <= layer[top(to)] {
 		return "imports point from cmd to gateway to storage to pkg"
 	}
+	if from == "gateway/internal/call" && strings.HasPrefix(to, "gateway/internal/service/") {
+		return "the services import gateway/internal/call, and it knows none of them"
+	}
 	if i, j := importRank(from), importRank(to); i >= 0 && j >= 0 && j < i {
 		return "a package imports only those that come later in the path of a request"
 	}
@@ -162,6 +165,7 @@ func TestCheck(t *testing.T) {
 		{"cmd/pebbledash/app", module + "/gateway", true},
 		{"gateway", module + "/cmd/pebbledash/app", false},
 		{"gateway", module + "/internal/x", false},
+		{"gateway/internal/call", module + "/gateway/internal/service/kvsvc", false},
 		{"storage/mvcc", module + "/gateway", false},
 		{"pkg/clock", module + "/storage/mvcc", false},
 		{"storage/member", module + "/storage/group", true},

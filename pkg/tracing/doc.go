@@ -1,5 +1,5 @@
 // Package tracing records the time at which a request passes each step of its path. The gateway puts a Request into the
-// request's context, and each package marks its own steps on that Request. gateway/tracing.go turns the marks into
+// request's context, and each package marks its own steps on that Request. gateway/internal/call turns the marks into
 // spans.
 //
 // A package looks for a Request only if tracing is on, and marking a nil Request does nothing. So tracing costs nothing

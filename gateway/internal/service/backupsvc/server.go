@@ -24,7 +24,7 @@ const (
 	// backupChunkBytes is the maximum number of file bytes in one message.
 	backupChunkBytes = 128 << 10
 	// maxAnnouncedFiles is the maximum number of files whose names and checksums are listed in one message. The
-	// client must answer within gateway.maxBackupStall, and might first have to look up each file in the bucket.
+	// client must answer within call.maxBackupStall, and might first have to look up each file in the bucket.
 	maxAnnouncedFiles = 50
 	// maxAnnouncedBytes limits the total size of the files in one message, because the member and the client may have
 	// to read them. The limit is checked only between files, so the total can exceed it.

@@ -85,7 +85,7 @@ func TestSnapshotMessages(t *testing.T) {
 	}
 }
 
-// A send that has timed out may still read its message (gateway.guardedStream.SendMsg), while the store reuses its buffer.
+// A send that has timed out may still read its message (stall.Stream.SendMsg), while the store reuses its buffer.
 func TestFailedSnapshotWriteRetainsNothing(t *testing.T) {
 	sink := &snapshotSink{failAfter: 1}
 	out := &snapshotSender{stream: sink, left: 3 * SnapshotChunkBytes, mayContinue: func() error { return nil }}

@@ -1,5 +1,5 @@
 // Package watchsvc implements the Watch service. It takes events from gateway/watchcache, and sends them to clients: see
-// [9] in gateway/doc.go. Package gateway creates and registers the [Server], and its KV service calls [ResourceWatches].
+// [9] in gateway/doc.go. Package gateway creates and registers the [Server], and kvsvc calls [ResourceWatches].
 //
 // # Files
 //
