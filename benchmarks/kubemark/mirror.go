@@ -54,7 +54,7 @@ func (c *cluster) startMirror(ctx context.Context) error {
 	args := slices.Concat([]string{
 		"mirror", "--from=" + strings.Join(s.urls[:s.machines], ","), "--data-dir=" + dataDir(folder),
 		"--listen-client-urls=" + mirrorURL(), "--listen-peer-urls=" + memberURL(peerPort, mirrorIndex),
-		"--listen-operators-urls=" + memberURL(operatorsPort, mirrorIndex), "--watch-progress-notify-interval=5s",
+		"--listen-operators-urls=" + memberURL(operatorsPort, mirrorIndex), "--watch-progress-notify-interval=5s", "--admit-all-certs",
 	},
 		s.tlsArgs("--from-cacert", "--from-cert", "--from-key"),
 		s.tlsArgs("--trusted-ca-file", "--cert-file", "--key-file"),

@@ -42,7 +42,10 @@ func (o *Options) issueCertificates(dir string) error {
 			flag+"trusted-ca-file="+ca.Path("ca.crt"), flag+"client-cert-auth")
 	}
 	o.apiServerArgs = []string{"--etcd-cafile=" + ca.Path("ca.crt"), "--etcd-certfile=" + ca.Path("member.crt"), "--etcd-keyfile=" + ca.Path("member.key")}
-	o.mirrorArgs = []string{"--from-cacert=" + ca.Path("ca.crt"), "--from-cert=" + ca.Path("member.crt"), "--from-key=" + ca.Path("member.key")}
+	o.mirrorArgs = []string{
+		"--from-cacert=" + ca.Path("ca.crt"), "--from-cert=" + ca.Path("member.crt"), "--from-key=" + ca.Path("member.key"),
+		"--client-cert-allowed-cn=member,kube-apiserver",
+	}
 	o.clientTLS, err = ca.Client("kube-apiserver")
 	return errors.Join(err, ca.Issue("member", "member", "127.0.0.1"))
 }

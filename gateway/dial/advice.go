@@ -90,7 +90,7 @@ func (a Advisor) Advise(ctx context.Context) string {
 	if h.lacksClientCert || h.isClientCertRefused() {
 		text := fmt.Sprintf("set --%scert and --%[1]skey to a client certificate that the member trusts", a.FlagPrefix)
 		if !h.lacksClientCert {
-			text = "the member refuses the given certificate: " + text
+			text = "the member refuses the given certificate: " + text + " (a mirror's log says how to admit others than its --from-cert)"
 		}
 		advice = append(advice, text)
 		kubeadm = append(kubeadm, a.kubeadmClientFlags()...)

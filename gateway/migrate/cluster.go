@@ -38,6 +38,8 @@ type Endpoint struct {
 	LoadTLS func() (*tls.Config, error)
 	// User and Password are the login credentials. If User is empty, no login is attempted.
 	User, Password string
+	// LoginHint, if set, is added to the error for a wrong password.
+	LoginHint string
 	// FlagPrefix begins the names of the TLS flags that errors mention, such as "from-".
 	FlagPrefix string
 
@@ -124,6 +126,9 @@ func connect(ctx context.Context, e Endpoint, attempt int, options ...grpc.DialO
 	}
 	if err := login.Authenticate(ctx, conn); err != nil {
 		_ = conn.Close()
+		if e.LoginHint != "" && errors.Is(err, rpctypes.ErrGRPCAuthFailed) {
+			err = fmt.Errorf("%w; %s", err, e.LoginHint)
+		}
 		return nil, fmt.Errorf("%s: %w", u.Host, err)
 	}
 	return newCluster(conn), nil

@@ -58,6 +58,7 @@
 //	space.go        the check for free space at the destination
 //
 //	mirror.go          Mirror: its start and its end
+//	mirror_admit.go    the certificates that a mirror admits
 //	mirror_dir.go      a mirror's data directory, the file MIRROR, and earlier copies
 //	mirror_source.go   the rounds of attempts; the source's users and members
 //	mirror_pacer.go    the limits on snapshots and on the use of the disk

@@ -23,6 +23,8 @@ type MirrorConfig struct {
 	DataDir string
 	// NeedsCert is set if the member asks its clients for certificates. See [DirInfo].
 	NeedsCert bool
+	// Admission says which of them the mirror admits.
+	Admission Admission
 	// SnapshotRate limits the bytes a second at which a snapshot is fetched and replayed. 0 means no limit.
 	SnapshotRate int64
 	// CompareEvery is the time between two comparisons with the source. 0 means only on request.
@@ -58,6 +60,8 @@ type Mirror struct {
 	dst          Destination
 	to           Endpoint
 	revisionTime RevisionTimeFunc
+
+	admission admissionState
 
 	isIncomplete, isPromoted atomic.Bool
 	// stopping is closed to end Run.
@@ -109,6 +113,7 @@ func OpenMirror(cfg MirrorConfig) (*Mirror, error) {
 	s.position = position{inStepAt: saved.InStepAt, sourceRevision: saved.SourceRevision, problem: saved.EndReason}
 	s.isIncomplete.Store(true)
 	s.isPromoted.Store(saved.IsPromoted)
+	s.startAdmission()
 	return s, nil
 }
 

@@ -38,6 +38,8 @@ type mirrorNotes struct {
 	// Members holds the client URLs that the source's members have advertised.
 	Members   []string `json:"members,omitempty"`
 	NeedsCert bool     `json:"needsCert,omitempty"`
+	// Admitted says whose certificates the mirror has admitted.
+	Admitted Admitted `json:"admitted,omitempty"`
 	// HasPassword is set once the mirror was given a password for its source.
 	HasPassword bool `json:"hasPassword,omitempty"`
 	// InStepAt and SourceRevision may be a minute old.
@@ -65,6 +67,7 @@ type DirInfo struct {
 	IsPromoted bool
 	// NeedsCert is set if the mirror has asked its clients for certificates when it last ran.
 	NeedsCert bool
+	Admitted  Admitted
 	// HasPassword is set if the mirror was ever given a password for its source.
 	HasPassword bool
 }
@@ -75,7 +78,9 @@ func ReadDirInfo(dataDir string) (DirInfo, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		err = checkUnused(dataDir)
 	}
-	return DirInfo{IsEarlier: notes.IsEarlier, IsPromoted: notes.IsPromoted, NeedsCert: notes.NeedsCert, HasPassword: notes.HasPassword}, err
+	return DirInfo{
+		IsEarlier: notes.IsEarlier, IsPromoted: notes.IsPromoted, NeedsCert: notes.NeedsCert, Admitted: notes.Admitted, HasPassword: notes.HasPassword,
+	}, err
 }
 
 func readNotes(dataDir string) (notes mirrorNotes, err error) {
@@ -215,7 +220,7 @@ func (d *mirrorDir) setAside(to string) error {
 		return err
 	}
 	return d.update(func(n *mirrorNotes) {
-		*n = mirrorNotes{Given: n.Given, Members: n.Members, NeedsCert: n.NeedsCert, HasPassword: n.HasPassword}
+		*n = mirrorNotes{Given: n.Given, Members: n.Members, NeedsCert: n.NeedsCert, Admitted: n.Admitted, HasPassword: n.HasPassword}
 	})
 }
 

@@ -243,6 +243,7 @@ func (s *Mirror) logOnce(message string, err error) {
 // Status reports how far the mirror is behind its source. It calls neither cluster.
 func (s *Mirror) Status(ctx context.Context) *migrationpb.StandbyStatus {
 	st := s.Summary()
+	st.Admits = s.describeAdmission()
 	if st.Revision > 1 && st.State != migrationpb.StandbyStatus_PROMOTED {
 		at, _ := s.revisionTime(ctx, st.Revision) // The time stays unknown.
 		st.LastChangeUnixMs = unixMilli(at)

@@ -1050,7 +1050,9 @@ type StandbyStatus struct {
 	// earlier_copies holds the directories of the copies that were set aside.
 	EarlierCopies []string `protobuf:"bytes,10,rep,name=earlier_copies,json=earlierCopies,proto3" json:"earlier_copies,omitempty"`
 	// comparison is the last one, if any.
-	Comparison    *Comparison `protobuf:"bytes,11,opt,name=comparison,proto3" json:"comparison,omitempty"`
+	Comparison *Comparison `protobuf:"bytes,11,opt,name=comparison,proto3" json:"comparison,omitempty"`
+	// admits says, for people, whose certificates the mirror admits, and how to name others.
+	Admits        []string `protobuf:"bytes,20,rep,name=admits,proto3" json:"admits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1158,6 +1160,13 @@ func (x *StandbyStatus) GetEarlierCopies() []string {
 func (x *StandbyStatus) GetComparison() *Comparison {
 	if x != nil {
 		return x.Comparison
+	}
+	return nil
+}
+
+func (x *StandbyStatus) GetAdmits() []string {
+	if x != nil {
+		return x.Admits
 	}
 	return nil
 }
@@ -1387,7 +1396,7 @@ const file_gateway_migrationpb_migration_proto_rawDesc = "" +
 	"\fAbortRequest\"E\n" +
 	"\rAbortResponse\x124\n" +
 	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\"\x16\n" +
-	"\x14StandbyStatusRequest\"\xdb\x04\n" +
+	"\x14StandbyStatusRequest\"\xf3\x04\n" +
 	"\rStandbyStatus\x12?\n" +
 	"\x05state\x18\x01 \x01(\x0e2).pebbledash.migration.StandbyStatus.StateR\x05state\x124\n" +
 	"\x06source\x18\x02 \x01(\v2\x1c.pebbledash.migration.SourceR\x06source\x12\x1a\n" +
@@ -1403,7 +1412,8 @@ const file_gateway_migrationpb_migration_proto_rawDesc = "" +
 	" \x03(\tR\rearlierCopies\x12@\n" +
 	"\n" +
 	"comparison\x18\v \x01(\v2 .pebbledash.migration.ComparisonR\n" +
-	"comparison\"e\n" +
+	"comparison\x12\x16\n" +
+	"\x06admits\x18\x14 \x03(\tR\x06admits\"e\n" +
 	"\x05State\x12\v\n" +
 	"\aWAITING\x10\x00\x12\v\n" +
 	"\aCOPYING\x10\x01\x12\x0f\n" +

@@ -14,6 +14,14 @@ import (
 // Verify checks the client certificate of an HTTP request, and sets r.TLS.VerifiedChains. It is for connections whose
 // TLS handshake left the certificate unchecked. It applies the same rules as [TLS.Server].
 func (t *TLS) Verify(r *http.Request) error {
+	if err := t.VerifyWithoutGate(r); err != nil || t.ca == nil {
+		return err
+	}
+	return t.gate.admit(r.TLS.PeerCertificates)
+}
+
+// VerifyWithoutGate is like Verify, but leaves out the check of [TLS.SetGate].
+func (t *TLS) VerifyWithoutGate(r *http.Request) error {
 	if t.ca == nil {
 		return nil
 	}

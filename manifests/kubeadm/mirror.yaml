@@ -54,6 +54,8 @@ spec:
       volumeMounts:
         - {name: data, mountPath: /var/lib/pebbledash-mirror}
         - {name: etcd-certs, mountPath: /etc/kubernetes/pki/etcd, readOnly: true}
+        # etcd's manifest tells whether etcd admits every certificate of its authority.
+        - {name: manifests, mountPath: /etc/kubernetes/manifests, readOnly: true}
   hostNetwork: true
   # A Service named pebbledash-mirror would set PEBBLEDASH_MIRROR_ variables.
   enableServiceLinks: false
@@ -67,3 +69,5 @@ spec:
       hostPath: {path: /var/lib/pebbledash-mirror, type: DirectoryOrCreate}
     - name: etcd-certs
       hostPath: {path: /etc/kubernetes/pki/etcd, type: Directory}
+    - name: manifests
+      hostPath: {path: /etc/kubernetes/manifests, type: Directory}

@@ -42,7 +42,7 @@ func openAudit(env *Env, m *member.Member, planes *route.Planes, owned func(*htt
 		return a
 	}
 	a.webhook = authors.NewWebhook(authors.WebhookConfig{
-		Sink: log, Verify: env.VerifyClient, AllowedNames: allowed, Planes: planes, Owned: owned, Clock: env.Clock, Logger: env.Logger,
+		Sink: log, Verify: env.VerifySender, AllowedNames: allowed, Planes: planes, Owned: owned, Clock: env.Clock, Logger: env.Logger,
 	})
 	return a
 }

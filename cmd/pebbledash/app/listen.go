@@ -135,6 +135,7 @@ func (e *Env) listen(cs *certificates) error {
 		return err
 	}
 	e.VerifyClient = cs.clients.Verify
+	e.VerifySender = cs.clients.VerifyWithoutGate
 	e.ClientCerts = cs.clients.ClientCerts
 	e.PeerListeners, err = listen(e.Config.ListenPeerURLs, peerTLS)
 	return err

@@ -51,6 +51,11 @@ func (s *memberServer) guardPeerPort(m *member.Member) {
 	}
 	peers := s.env.certs.members
 	peers.SetGate(func(leaf *x509.Certificate) error {
+		if s.env.mirror != nil {
+			if err := s.env.mirror.CheckPeer(leaf); err != nil {
+				return err
+			}
+		}
 		users, err := s.appliedUsers(m)
 		if err == nil {
 			err = checkPeer(users, leaf, s.env.certs)

@@ -45,8 +45,10 @@ type Env struct {
 	PeerListeners []Listener
 	// OperatorListeners serve the operators' API.
 	OperatorListeners []Listener
-	// VerifyClient verifies the client certificate of a request to the operators' API or the audit webhook.
+	// VerifyClient verifies the client certificate of a request to the operators' API.
 	VerifyClient func(*http.Request) error
+	// VerifySender is the same for the audit webhook. Its senders are named by a flag and read nothing, so a mirror does not limit them.
+	VerifySender func(*http.Request) error
 	// ClientCerts returns the certificates that clients use. It may be nil.
 	ClientCerts func() []serving.ClientCert
 	// PeerDialTLS returns the configuration for one TLS connection to another member.
@@ -158,7 +160,12 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 	}
 	env.closePeerPortOfMirror()
 	cli.SetPrivateUmask()
-	stopReload := startCertReload(certs.clients.Run, certs.members.Run)
+	reloads := []func(context.Context){certs.clients.Run, certs.members.Run}
+	if mirror != nil {
+		certs.clients.SetGate(mirror.CheckClient)
+		reloads = append(reloads, mirror.RunAdmission)
+	}
+	stopReload := startCertReload(reloads...)
 	defer stopReload()
 	for _, l := range env.PeerListeners {
 		logger.Info("listening for other members", "url", l.URL.String(), "address", l.Addr().String())

@@ -180,6 +180,10 @@ type CompletedConfig struct {
 
 	// Mirror is set by "pebbledash mirror". The caller must set its Clock and Logger.
 	Mirror *migrate.MirrorConfig
+	// MirrorClientFlags are the flags with which a command on a mirror's machine reaches it.
+	MirrorClientFlags []string
+	// MirrorKubeconfig is the kubeconfig file of the mirrored cluster on that machine, if it is known.
+	MirrorKubeconfig string
 
 	Tracing TracingConfig
 	Log     LogConfig

@@ -48,9 +48,9 @@ func ApplyEnv(fs *pflag.FlagSet, environ []string) (warnings []string, err error
 		case flag.Changed:
 			warnings = append(warnings, fmt.Sprintf("environment variable %s is shadowed by flag --%s", key, name))
 		default:
-			clean := value
-			if !hasPassword(name) {
-				clean = cleanValue(value)
+			clean := cleanValue(value)
+			if hasPassword(name) {
+				clean = cleanLogin(name, value)
 			}
 			if clean != value {
 				warnings = append(warnings, fmt.Sprintf("ignoring the whitespace or quotation marks around the value "+
@@ -91,6 +91,21 @@ func checkNotMisspelt(fs *pflag.FlagSet, key string) error {
 
 // hasPassword reports whether a flag's value may hold any characters.
 func hasPassword(flag string) bool { return flag == passwordFlag || flag == "from-user" }
+
+// cleanLogin strips only what cannot be part of a password: blanks before the name in name:password, and quotation marks
+// around both.
+func cleanLogin(flag, value string) string {
+	if flag == passwordFlag {
+		return value
+	}
+	trimmed := strings.TrimSpace(value)
+	for _, mark := range []string{`"`, `'`} {
+		if inner, ok := strings.CutPrefix(trimmed, mark); ok && strings.HasSuffix(inner, mark) {
+			return strings.TrimSuffix(inner, mark)
+		}
+	}
+	return strings.TrimLeft(value, " \t")
+}
 
 func envName(flag string) string {
 	return envPrefix + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))

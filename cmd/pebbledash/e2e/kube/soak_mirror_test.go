@@ -28,7 +28,7 @@ func (s *soak) startMirror(t *testing.T) {
 		"--data-dir="+filepath.Join(s.dir, soakMirrorName+".data"),
 		"--listen-client-urls="+s.mirrorURL(clientPort), "--cert-file="+certificate, "--key-file="+key,
 		"--from="+strings.Join(s.endpoints(clientPort), ","),
-		"--from-cacert="+s.creds.path("ca.crt"), "--from-cert="+certificate, "--from-key="+key,
+		"--from-cacert="+s.creds.path("ca.crt"), "--from-cert="+certificate, "--from-key="+key, "--admit-all-certs",
 		"--etcd-prefix="+s.prefix(), soakHistoryFlag)
 	s.mirror.waitLog(t, 0, "ready to serve client requests", stepTimeout)
 }

@@ -24,6 +24,9 @@
 //	restore_test.go    restored and emptied sources
 //	promote_test.go    promotions and planned moves
 //	guards_test.go     what a mirror refuses, and who can read it
+//	admit_test.go      the certificates that a mirror admits
+//	kubeadm_test.go    its defaults on the nodes of kubeadm
+//	settings_test.go   its variables, as people write them
 //	recovery_test.go   a changed or lost source, a damaged copy, and the clients of a mirror that is behind
 //	follow_test.go     large revisions, errors, comparisons, and the commands that read
 package mirror

@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+	"github.com/pebbledash/pebbledash/pkg/pemfile"
 	"github.com/pebbledash/pebbledash/pkg/testing/certs"
 	"github.com/pebbledash/pebbledash/pkg/testing/etcdclient"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
@@ -33,6 +34,8 @@ type mirror struct {
 	clientURL, peerURL, metricsURL, consoleURL string
 	// args has the flags other than the directory and the URLs. env has further variables.
 	args, env []string
+	// launcher, if set, is a command that replaces itself with its further arguments.
+	launcher []string
 	// clientFlags let a command use the mirror.
 	clientFlags []string
 	tls         *tls.Config
@@ -48,7 +51,7 @@ func newMirror(t *testing.T, a *certs.Authority, args ...string) *mirror {
 	if a != nil {
 		scheme = "https"
 		var err error
-		m.tls, err = a.Client("root")
+		m.tls, err = pemfile.LoadClientTLS("", a.Path("ca.crt"), a.Path("client.crt"), a.Path("client.key"))
 		require.NoError(t, err)
 		m.args = append(m.args, "--cert-file="+a.Path("server.crt"), "--key-file="+a.Path("server.key"))
 		m.clientFlags = []string{"--cacert=" + a.Path("ca.crt"), "--cert=" + a.Path("client.crt"), "--key=" + a.Path("client.key")}
@@ -89,7 +92,8 @@ func (m *mirror) commandLine() []string {
 
 // start does not wait until the mirror serves.
 func (m *mirror) start() {
-	cmd := exec.Command(target.Path, m.commandLine()...)
+	words := slices.Concat(m.launcher, []string{target.Path}, m.commandLine())
+	cmd := exec.Command(words[0], words[1:]...)
 	cmd.Env = append(os.Environ(), m.env...)
 	var err error
 	m.process, err = subprocess.Start("the mirror", cmd, m.logPath)

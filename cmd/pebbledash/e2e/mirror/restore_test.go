@@ -134,7 +134,7 @@ func (p *play) checkEarlierCopy(before status, old *timeline, witness string) {
 	p.mirror.awaitMetric("pebbledash_mirror_earlier_copies", func(n float64) bool { return n == float64(len(st.EarlierCopies)) })
 
 	p.earlierCopies++
-	earlier := newMirror(p.t, p.authority, "--trusted-ca-file="+p.authority.Path("ca.crt"), "--client-cert-auth")
+	earlier := newMirror(p.t, p.authority, "--trusted-ca-file="+p.authority.Path("ca.crt"), "--client-cert-auth", "--client-cert-allowed-cn=root")
 	earlier.dir = st.EarlierCopies[slices.IndexFunc(st.EarlierCopies, func(dir string) bool { return !slices.Contains(before.EarlierCopies, dir) })]
 	earlier.start()
 	defer earlier.kill()

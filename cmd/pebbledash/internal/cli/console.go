@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -36,7 +37,8 @@ this machine. The link works once. The command runs until you stop it.
 
     pebbledash console https://10.0.0.1:2383 --cacert=ca.crt --cert=client.crt --key=client.key
 
-URL is one of the member's --listen-operators-urls. The default is port 2383 of the first endpoint.`
+URL is one of the member's --listen-operators-urls. The default is port 2383 of the first endpoint, or
+2483 if that has a mirror's port, 2479.`
 	var f connect.ClientFlags
 	f.Add(cmd.Flags())
 	port := cmd.Flags().Uint16("port", 0, "Port to listen on at 127.0.0.1. 0 picks a free port.")
@@ -107,7 +109,11 @@ func consoleURL(cfg *dial.Config, args []string) (*url.URL, error) {
 		return nil, fmt.Errorf("%q is not a URL such as https://10.0.0.1:2383", all[0])
 	}
 	if len(args) == 0 {
-		u.Host = net.JoinHostPort(u.Hostname(), operatorsPort)
+		port := operatorsPort
+		if u.Port() == strconv.Itoa(mirrorClientPort) {
+			port = strconv.Itoa(mirrorOperatorsPort)
+		}
+		u.Host = net.JoinHostPort(u.Hostname(), port)
 	}
 	u.Path = console.Path
 	u.RawQuery = ""

@@ -8,8 +8,11 @@
 //	signal.go           the signals that stop the process
 //	umask.go            the permissions of new files
 //	migrate.go          the "migrate" commands, with their flags and progress
+//	side_flags.go       the flags for the source or the destination of a migration or a mirror
 //	mirror.go           "mirror": its flags and variables
 //	mirror_defaults.go  its ports and certificates, where no flag gives them
+//	mirror_kubeadm.go   what the files of a node of kubeadm say of its etcd
+//	mirror_admit.go     the certificates that it admits
 //	mirror_control.go   "mirror status", "mirror compare" and "mirror promote"
 //	mirror_status.go    the status of a mirror, for people and as JSON
 //	members.go          "members wait" and "members shrink"

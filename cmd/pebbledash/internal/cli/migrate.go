@@ -2,10 +2,8 @@ package cli
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"strings"
 	"time"
@@ -13,71 +11,13 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/display"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/gateway/migrate"
 	"github.com/pebbledash/pebbledash/pkg/bytesize"
 	"github.com/pebbledash/pebbledash/pkg/clock"
-	"github.com/pebbledash/pebbledash/pkg/pemfile"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
-
-// sideFlags holds the connection flags of one cluster: the source or the destination.
-type sideFlags struct {
-	side                      string
-	urls                      []string
-	caFile, certFile, keyFile string
-	user                      string
-	insecureSkipVerify        bool
-}
-
-func (f *sideFlags) add(fs *pflag.FlagSet, side, description string, defaultURLs ...string) {
-	f.side = side
-	options.ListVar(fs, &f.urls, side, defaultURLs, "Client URLs of "+description+", comma-separated. If one fails, the next is used.")
-	fs.StringVar(&f.caFile, side+"-cacert", "", "File with the CA certificates used to verify the server certificate of --"+side+". If "+
-		"empty, the system's certificate authorities are used.")
-	fs.StringVar(&f.certFile, side+"-cert", "", "Client certificate for --"+side+".")
-	fs.StringVar(&f.keyFile, side+"-key", "", "Key of --"+side+"-cert.")
-	fs.BoolVar(&f.insecureSkipVerify, side+"-insecure-skip-tls-verify", false, "Do not verify the server certificate of --"+side+".")
-	fs.StringVar(&f.user, side+"-user", "", "Administrator of the --"+side+" cluster, as name:password. Required if authentication is enabled.")
-}
-
-// endpoint returns the endpoint that the flags describe. It warns if certificates are given for a URL without TLS.
-func (f *sideFlags) endpoint(warnings io.Writer) (migrate.Endpoint, error) {
-	e := migrate.Endpoint{URLs: f.urls, FlagPrefix: f.side + "-"}
-	if len(f.urls) == 0 {
-		return e, subcommand.UsageError{Err: fmt.Errorf("--%s is required", f.side)}
-	}
-	var colon bool
-	if e.User, e.Password, colon = strings.Cut(f.user, ":"); f.user != "" && !colon {
-		return e, subcommand.UsageError{Err: fmt.Errorf("--%s-user must be name:password", f.side)}
-	}
-	if (f.certFile == "") != (f.keyFile == "") {
-		return e, subcommand.UsageError{Err: fmt.Errorf("--%s-cert and --%s-key must be set together", f.side, f.side)}
-	}
-	e.LoadTLS = f.loadTLS
-	var err error
-	if e.TLS, err = f.loadTLS(); err != nil {
-		return e, err
-	}
-	for _, url := range f.urls {
-		// Only warn, because earlier releases accepted certificates with an http:// URL.
-		if (f.caFile != "" || f.certFile != "") && isPlainURL(url) {
-			_, _ = fmt.Fprintf(warnings, "warning: the connection to %s is not encrypted, and ignores the certificates given for --%s; use https://\n", url, f.side)
-		}
-	}
-	return e, nil
-}
-
-func (f *sideFlags) loadTLS() (*tls.Config, error) {
-	config, err := pemfile.LoadClientTLS(f.side+"-", f.caFile, f.certFile, f.keyFile)
-	if err != nil {
-		return nil, err
-	}
-	config.InsecureSkipVerify = f.insecureSkipVerify
-	return config, nil
-}
 
 // snapshotFiles matches the files in --work-dir that hold snapshots of the old cluster.
 const snapshotFiles = "pebbledash-migrate-*.db*"
@@ -94,7 +34,7 @@ type migrateFlags struct {
 
 func (f *migrateFlags) add(fs *pflag.FlagSet) {
 	f.from.add(fs, "from", "the cluster to migrate")
-	f.to.add(fs, "to", "the Pebbledash to migrate to", "http://127.0.0.1:2379")
+	f.to.add(fs, "to", "the Pebbledash to migrate to", "127.0.0.1:2379")
 	fs.StringVar(&f.workDir, "work-dir", ".", "Directory for temporary files: the old cluster's snapshot, and changes "+
 		"that arrive during the copy. An interrupted command can leave a snapshot there ("+snapshotFiles+"). "+
 		"The next run uses or deletes it.")
@@ -103,10 +43,10 @@ func (f *migrateFlags) add(fs *pflag.FlagSet) {
 func (f *migrateFlags) config(cmd *cobra.Command) (cfg migrate.Config, show *migrateProgress, err error) {
 	show = &migrateProgress{line: display.NewLiveLine(cmd.ErrOrStderr()), clock: clock.Real{}}
 	cfg = migrate.Config{WorkDir: f.workDir, Clock: clock.Real{}, Report: show.report, OnRetry: show.retrying}
-	if cfg.From, err = f.from.endpoint(cmd.ErrOrStderr()); err != nil {
+	if cfg.From, err = f.from.endpoint(); err != nil {
 		return cfg, show, err
 	}
-	if cfg.To, err = f.to.endpoint(cmd.ErrOrStderr()); err != nil {
+	if cfg.To, err = f.to.endpoint(); err != nil {
 		return cfg, show, err
 	}
 	return cfg, show, os.MkdirAll(f.workDir, 0o700)
@@ -163,6 +103,7 @@ It also fails if the data uses more than 90% of any quota in the new cluster.`
 		if err != nil {
 			return err
 		}
+		printAdmitted(cmd.Context(), cmd.ErrOrStderr(), cfg.To)
 		done, err := migrate.Finish(cmd.Context(), cfg, f.force)
 		show.end()
 		if err != nil {
@@ -176,7 +117,7 @@ It also fails if the data uses more than 90% of any quota in the new cluster.`
 			"finished: both clusters are at revision %d (compacted at %d), have hash %x at revision %d, and hold %d "+
 				"leases; %s\npoint the clients to %s now (kube-apiserver: --etcd-servers), and do not switch them "+
 				"back\n",
-			done.Revision, done.Compacted, done.Hash, done.HashRevision, done.Leases, users, strings.Join(f.to.urls, ","))
+			done.Revision, done.Compacted, done.Hash, done.HashRevision, done.Leases, users, strings.Join(cfg.To.URLs, ","))
 		warnOfMigratedQuotas(cmd.Context(), cmd.ErrOrStderr(), cfg.From, cfg.To)
 		if done.LostRevisions > 0 {
 			err = errors.Join(err, fmt.Errorf("the old cluster received writes after the final comparison; "+
@@ -198,9 +139,9 @@ func newMigrateRequestCommand(use, short string, request func(context.Context, m
 	cmd := subcommand.New(use, short)
 	cmd.Args = subcommand.NoArguments
 	var to sideFlags
-	to.add(cmd.Flags(), "to", "the destination Pebbledash cluster", "http://127.0.0.1:2379")
+	to.add(cmd.Flags(), "to", "the destination Pebbledash cluster", "127.0.0.1:2379")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		e, err := to.endpoint(cmd.ErrOrStderr())
+		e, err := to.endpoint()
 		if err != nil {
 			return err
 		}

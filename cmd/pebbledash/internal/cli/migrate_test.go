@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -28,32 +27,28 @@ func TestMigrateTLSFlags(t *testing.T) {
 		reached  = "unknown service"
 		unpaired = "error: --to-cert and --to-key must be set together"
 	)
-	warning := func(side string) string {
-		return "warning: the connection to " + plain + " is not encrypted, and ignores the certificates given for --" +
-			side + "; use https://\n"
-	}
+	refusal := func(side string) string { return "error: --" + side + ": " + plain + " is not encrypted" }
 	for _, c := range []struct {
 		name, command string
 		args          []string
 		code          int
-		warning, err  string
+		err           string
 	}{
-		{"no certificates", "status", nil, exitFailed, "", reached},
-		{"a CA", "status", []string{"--to-cacert=" + cert}, exitFailed, warning("to"), reached},
-		{"a client certificate", "abort", []string{"--to-cert=" + cert, "--to-key=" + key}, exitFailed, warning("to"), reached},
-		{
-			"a source with both schemes", "finish",
-			[]string{"--from=" + secure + "," + plain, "--from-cacert=" + cert, "--work-dir=" + t.TempDir()},
-			exitFailed, warning("from"), reached,
-		},
-		{"no key", "status", []string{"--to-cert=" + cert}, exitUsage, "", unpaired},
-		{"only a key", "status", []string{"--to-key=" + key}, exitUsage, "", unpaired},
+		{"no certificates", "status", []string{"--to=" + plain}, exitFailed, reached},
+		{"an address", "status", []string{"--to=" + l.Addr().String()}, exitFailed, reached},
+		{"an address with a CA", "status", []string{"--to=" + l.Addr().String(), "--to-cacert=" + cert}, exitFailed, "does not use TLS"},
+		{"a CA", "status", []string{"--to=" + plain, "--to-cacert=" + cert}, exitUsage, refusal("to")},
+		{"a client certificate", "abort", []string{"--to=" + plain, "--to-cert=" + cert, "--to-key=" + key}, exitUsage, refusal("to")},
+		{"a source with both schemes", "finish", []string{"--from=" + secure + "," + plain, "--from-cacert=" + cert}, exitUsage, refusal("from")},
+		{"no key", "status", []string{"--to-cert=" + cert}, exitUsage, unpaired},
+		{"only a key", "status", []string{"--to-key=" + key}, exitUsage, unpaired},
+		{"no port", "status", []string{"--to=localhost"}, exitUsage, "neither HOST:PORT nor"},
+		{"a password in a URL", "status", []string{"--to=http://root:secret@localhost:1"}, exitUsage, "use --to-user"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			code, _, stderr := runMain(t, nil, append([]string{"migrate", c.command, "--to=" + plain}, c.args...)...)
+			code, _, stderr := runMain(t, nil, append([]string{"migrate", c.command}, c.args...)...)
 			require.Contains(t, stderr, c.err)
-			before, _, _ := strings.Cut(stderr, "error: ")
-			require.Equal(t, c.warning, before)
+			require.NotContains(t, stderr, "secret")
 			require.Equal(t, c.code, code)
 		})
 	}

@@ -36,14 +36,14 @@ type mirrorFlags struct {
 	from         sideFlags
 	compareEvery time.Duration
 	snapshotRate int64
-	// kubeadmDir is the folder in which kubeadm keeps etcd's certificates.
-	kubeadmDir string
+	admitsAll    bool
+	// isOnKubeadm is set if kubeadm's files have stood in for flags.
+	isOnKubeadm bool
 }
 
 func (f *mirrorFlags) add(to *pflag.FlagSet) {
 	f.member = options.New()
 	f.all = to
-	f.kubeadmDir = kubeadmDir
 	f.sections = addSections(to, f.member)
 	own := pflag.NewFlagSet("mirror", pflag.ContinueOnError)
 	f.from.add(own, "from", "the cluster to mirror")
@@ -51,6 +51,8 @@ func (f *mirrorFlags) add(to *pflag.FlagSet) {
 	own.DurationVar(&f.compareEvery, "compare-every", 0, "Time between two comparisons of the mirror's hash with the source's. "+
 		`Each makes one member of the source read all its data. By default only "mirror compare" compares.`)
 	own.Int64Var(&f.snapshotRate, "snapshot-rate", 32<<20, "Bytes a second at which a snapshot of the source is fetched and replayed (0 for no limit).")
+	own.BoolVar(&f.admitsAll, "admit-all-certs", false, "Admit every certificate of the source's authority. "+
+		"Set it only if the source has no revocation list and no allowed names.")
 	to.AddFlagSet(own)
 	f.sections.Order = append([]string{"mirror"}, f.sections.Order...)
 	f.sections.FlagSets["mirror"] = own
@@ -72,8 +74,11 @@ the console and backups work on it. It takes no writes until it is promoted.
       --from-cert=client.crt --from-key=client.key --data-dir=/var/lib/pebbledash-mirror
 
 On a control-plane node of kubeadm it needs only --data-dir. If the source asks for a certificate or
-a password, so does the mirror. It listens on 127.0.0.1: for clients on port 2479, for peers on 2480,
-for metrics on 2481, and with the console on 2483.
+a password, so does the mirror. It admits only the certificates that the source is known to admit, such
+as --from-cert. Name others with --client-cert-allowed-cn, --client-crl-file or --admit-all-certs.
+
+It listens on 127.0.0.1: for clients on port 2479, for peers on 2480, for metrics on 2481, and with the
+console on 2483.
 
 It takes a member's flags. It ignores ETCD_ variables, which may be meant for the source. Set
 ` + mirrorEnv + `FROM_USER for --from-user, and so on.`
@@ -112,15 +117,13 @@ func (f *mirrorFlags) config(environ []string) (*options.CompletedConfig, error)
 	if err != nil {
 		return nil, fmt.Errorf("--data-dir: %w", err)
 	}
-	f.defaultSource()
+	if err := f.defaultSource(!dir.IsPromoted && !dir.IsEarlier); err != nil {
+		return nil, subcommand.ConfigError{Err: err}
+	}
 	mirror := &migrate.MirrorConfig{DataDir: f.member.Member.DataDir, SnapshotRate: f.snapshotRate, CompareEvery: f.compareEvery}
 	if !dir.IsPromoted && (!dir.IsEarlier || len(f.from.urls) > 0) {
-		var said strings.Builder
-		if mirror.From, err = f.from.endpoint(&said); err != nil {
+		if mirror.From, err = f.from.endpoint(); err != nil {
 			return nil, err
-		}
-		for line := range strings.Lines(said.String()) {
-			warnings = append(warnings, strings.TrimSpace(strings.TrimPrefix(line, "warning:")))
 		}
 	}
 	hasPeerPort, err := f.defaultListeners(dir)
@@ -138,21 +141,31 @@ func (f *mirrorFlags) config(environ []string) (*options.CompletedConfig, error)
 		cfg.ListenPeerURLs = nil
 	}
 	mirror.NeedsCert = cfg.TLS.TrustedCAFile != ""
+	if mirror.Admission, err = f.admission(cfg, dir); err != nil {
+		return nil, subcommand.ConfigError{Err: err}
+	}
 	cfg.Mirror = mirror
+	cfg.MirrorClientFlags = f.clientFlags(cfg, &mirror.Admission)
+	if f.isOnKubeadm {
+		cfg.MirrorKubeconfig = filepath.Join(kubeadmDir, "admin.conf")
+	}
 	return cfg, nil
 }
 
 // applyEnv sets flags from the mirror's variables.
 func (f *mirrorFlags) applyEnv(environ []string) (warnings []string, err error) {
 	var own, ignored []string
+	asMembers := strings.NewReplacer(mirrorEnv, etcdEnv, strings.ToLower(mirrorEnv), strings.ToLower(etcdEnv))
 	for _, e := range environ {
-		if rest, ok := strings.CutPrefix(e, mirrorEnv); ok {
-			own = append(own, etcdEnv+rest)
-		} else if name, _, _ := strings.Cut(e, "="); strings.HasPrefix(name, etcdEnv) {
+		// ApplyEnv deals with names in lower case, and with what precedes a name in an environment file.
+		name, value, _ := strings.Cut(e, "=")
+		if renamed := asMembers.Replace(name); renamed != name {
+			own = append(own, renamed+"="+value)
+		} else if strings.HasPrefix(name, etcdEnv) {
 			ignored = append(ignored, name)
 		}
 	}
-	rename := strings.NewReplacer(etcdEnv, mirrorEnv)
+	rename := strings.NewReplacer(etcdEnv, mirrorEnv, strings.ToLower(etcdEnv), strings.ToLower(mirrorEnv))
 	if warnings, err = options.ApplyEnv(f.all, own); err != nil {
 		return nil, errors.New(rename.Replace(err.Error()))
 	}
@@ -189,8 +202,7 @@ func isSameDir(a, b string) bool {
 		if target, err := filepath.EvalSymlinks(path); err == nil {
 			path = target
 		}
-		abs, _ := filepath.Abs(path) // Both paths fail alike.
-		return abs
+		return absolute(path)
 	}
 	return resolve(a) == resolve(b)
 }

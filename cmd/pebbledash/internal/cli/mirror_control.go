@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"strings"
 	"time"
 
@@ -51,10 +50,7 @@ func (c *mirrorClient) configure(cmd *cobra.Command) (err error) {
 	if c.cfg, err = c.flags.Config(cmd, c.environ); err != nil || c.cfg.TLS != nil || cmd.Flags().Changed("endpoints") {
 		return err
 	}
-	if fileExists(filepath.Join(kubeadmDir, "ca.crt")) {
-		client := filepath.Join(kubeadmDir, "healthcheck-client")
-		c.cfg.TLS, err = (&sideFlags{caFile: filepath.Join(kubeadmDir, "ca.crt"), certFile: client + ".crt", keyFile: client + ".key"}).loadTLS()
-	}
+	c.cfg.TLS, err = kubeadmMirrorTLS()
 	return err
 }
 

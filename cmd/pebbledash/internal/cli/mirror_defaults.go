@@ -2,23 +2,16 @@ package cli
 
 import (
 	"cmp"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
 	"net/url"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 	"github.com/pebbledash/pebbledash/gateway/migrate"
 )
-
-// kubeadmDir holds etcd's certificates on a control-plane node of kubeadm.
-const kubeadmDir = "/etc/kubernetes/pki/etcd"
 
 // The default ports of a mirror are etcd's and a member's plus portOffset. Those of an earlier copy are as much higher again.
 const (
@@ -29,26 +22,34 @@ const (
 	mirrorOperatorsPort = 2383 + portOffset
 )
 
-func fileExists(path string) bool {
-	_, err := os.Stat(path)
-	return err == nil
-}
-
-func (f *mirrorFlags) kubeadmFile(name string) string { return filepath.Join(f.kubeadmDir, name) }
-
 // defaultSource fills in the source and its certificates on a node of kubeadm.
-func (f *mirrorFlags) defaultSource() {
+func (f *mirrorFlags) defaultSource(needsURLs bool) error {
 	from := &f.from
-	hasTLSFlags := from.caFile != "" || from.certFile != "" || from.keyFile != "" || from.insecureSkipVerify
-	if hasTLSFlags || slices.ContainsFunc(from.urls, isPlainURL) || !fileExists(f.kubeadmFile("ca.crt")) {
-		return
+	if from.insecureSkipVerify || slices.ContainsFunc(from.urls, isPlainURL) {
+		return nil
 	}
-	if len(from.urls) == 0 {
-		from.urls = []string{"https://127.0.0.1:2379"}
+	node, isExternal := kubeadmSource()
+	if len(from.urls) == 0 && !from.hasTLSFlags() {
+		from.urls = node.urls
 	}
-	from.caFile = f.kubeadmFile("ca.crt")
-	from.certFile = f.kubeadmFile("healthcheck-client.crt")
-	from.keyFile = f.kubeadmFile("healthcheck-client.key")
+	if len(from.urls) == 0 && isExternal && needsURLs {
+		return errors.New("this node's etcd is external; give kube-apiserver's --etcd-servers as --from, and if the mirror does not find " +
+			"them, its --etcd-cafile, --etcd-certfile and --etcd-keyfile as --from-cacert, --from-cert and --from-key")
+	}
+	switch {
+	case node.caFile == "":
+	case !from.hasTLSFlags():
+		from.caFile = node.caFile
+		from.certFile = node.certFile
+		from.keyFile = node.keyFile
+		f.isOnKubeadm = true
+	case from.caFile == "" && from.certFile != "":
+		if isSigned, _ := hasSigned(node.caFile, from.certFile, from.keyFile); isSigned {
+			from.caFile = node.caFile
+			f.isOnKubeadm = true
+		}
+	}
+	return nil
 }
 
 // needsCert reports whether the mirror must ask its clients for certificates.
@@ -105,13 +106,13 @@ func (f *mirrorFlags) defaultListeners(dir migrate.DirInfo) (hasPeerPort bool, e
 	return hasPeerPort, nil
 }
 
-// defaultCertificates makes the mirror trust the clients that the source trusts.
+// defaultCertificates makes the mirror verify its clients as the source does. See also [mirrorFlags.admission].
 func (f *mirrorFlags) defaultCertificates(dir migrate.DirInfo) error {
 	security := f.member.Security
 	if security.Client.TrustedCAFile == "" {
-		if f.from.caFile == "" || (!dir.IsPromoted && !f.from.isSignedByCA()) {
-			return errors.New("the source asks for a certificate, so the mirror must too, but --from-cacert is not the authority of --from-cert; " +
-				"name the authority of clients with --trusted-ca-file, or let anybody read the mirror with --client-cert-auth=false")
+		if f.from.caFile == "" || (!dir.IsPromoted && f.isOtherAuthority(f.from.caFile)) {
+			return errors.New("the source asks for a certificate, so the mirror must too; name the authority of its clients with " +
+				"--trusted-ca-file, or with --from-cacert if that has also signed the source's certificate")
 		}
 		if err := f.all.Set("trusted-ca-file", f.from.caFile); err != nil {
 			return err
@@ -119,46 +120,24 @@ func (f *mirrorFlags) defaultCertificates(dir migrate.DirInfo) error {
 	}
 	f.setDefault("client-cert-auth", "true")
 	hasKubeadmFile := func(name string) bool {
-		return f.from.caFile == f.kubeadmFile("ca.crt") && fileExists(f.kubeadmFile(name))
+		return f.from.caFile == kubeadmFile("ca.crt") && fileExists(kubeadmFile(name))
 	}
 	switch {
 	case security.Client.CertFile != "" || security.Client.AutoTLS:
 	case hasKubeadmFile("server.key"):
-		f.setDefault("cert-file", f.kubeadmFile("server.crt"))
-		f.setDefault("key-file", f.kubeadmFile("server.key"))
+		f.setDefault("cert-file", kubeadmFile("server.crt"))
+		f.setDefault("key-file", kubeadmFile("server.key"))
 	default:
 		f.setDefault("auto-tls", "true")
 		f.setDefault("self-signed-cert-validity", "10")
 	}
 	if security.Peer.CertFile == "" && !security.Peer.AutoTLS && hasKubeadmFile("peer.key") {
-		f.setDefault("peer-cert-file", f.kubeadmFile("peer.crt"))
-		f.setDefault("peer-key-file", f.kubeadmFile("peer.key"))
+		f.setDefault("peer-cert-file", kubeadmFile("peer.crt"))
+		f.setDefault("peer-key-file", kubeadmFile("peer.key"))
 		f.setDefault("peer-trusted-ca-file", f.from.caFile)
 		f.setDefault("peer-client-cert-auth", "true")
 	}
 	return nil
-}
-
-// isSignedByCA reports whether the authority that verifies the cluster has also signed the client's certificate, if any.
-func (f *sideFlags) isSignedByCA() bool {
-	config, err := f.loadTLS()
-	if err != nil || len(config.Certificates) == 0 {
-		return err == nil
-	}
-	pair := config.Certificates[0]
-	// An expired certificate must not keep the mirror from starting.
-	check := x509.VerifyOptions{Roots: config.RootCAs, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}}
-	for _, der := range pair.Certificate[1:] {
-		if cert, err := x509.ParseCertificate(der); err == nil {
-			check.Intermediates.AddCert(cert)
-		}
-	}
-	for _, check.CurrentTime = range []time.Time{{}, pair.Leaf.NotBefore, pair.Leaf.NotAfter} {
-		if _, err := pair.Leaf.Verify(check); err == nil {
-			return true
-		}
-	}
-	return false
 }
 
 // advertised returns the listen URLs as a flag's value, with this machine's address in place of a wildcard.

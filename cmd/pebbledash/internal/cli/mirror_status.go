@@ -80,6 +80,9 @@ func printMirrorStatus(out io.Writer, st *migrationpb.StandbyStatus) error {
 	for _, path := range st.EarlierCopies {
 		line("earlier copy", "%s", path)
 	}
+	for _, who := range st.Admits {
+		line("admits", "%s", who)
+	}
 	_, err := io.WriteString(out, text.String())
 	return err
 }
@@ -98,6 +101,7 @@ type mirrorJSON struct {
 	Gaps            []gapJSON       `json:"gaps,omitempty"`
 	EarlierCopies   []string        `json:"earlierCopies,omitempty"`
 	Comparison      *comparisonJSON `json:"comparison,omitempty"`
+	Admits          []string        `json:"admits,omitempty"`
 }
 
 type gapJSON struct {
@@ -124,7 +128,7 @@ func mirrorJSONOf(st *migrationpb.StandbyStatus) mirrorJSON {
 	j := mirrorJSON{
 		State: migrate.StateName(st.State), Source: st.Source.GetName(), Revision: st.Revision, SourceRevision: st.SourceRevision,
 		LagSeconds: st.LagSeconds, LastChange: timeOf(st.LastChangeUnixMs), LastInStep: timeOf(st.InStepUnixMs),
-		Problem: st.Problem, EarlierCopies: st.EarlierCopies,
+		Problem: st.Problem, EarlierCopies: st.EarlierCopies, Admits: st.Admits,
 	}
 	if id := st.Source.GetClusterId(); id != 0 {
 		j.SourceClusterID = member.FormatID(id)

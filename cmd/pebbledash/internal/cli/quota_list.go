@@ -97,13 +97,7 @@ func warnOfMigratedQuotas(ctx context.Context, out io.Writer, from, to migrate.E
 	ctx, cancel := context.WithTimeout(ctx, quotaTimeout)
 	defer cancel()
 	ask := func(e migrate.Endpoint) quotaList {
-		cfg := dial.Config{Endpoints: e.URLs, User: e.User, Password: e.Password, DialTimeout: askTimeout}
-		// Package dial refuses certificates for a plain URL.
-		if secure := slices.DeleteFunc(slices.Clone(e.URLs), isPlainURL); len(secure) > 0 {
-			cfg.Endpoints = secure
-			cfg.TLS = e.TLS
-		}
-		resp, err := askQuotas(ctx, cfg)
+		resp, err := askQuotas(ctx, dialConfigOf(e))
 		if err != nil && !errors.Is(err, errNoQuotaService) {
 			fmt.Fprintf(out, "warning: cannot check the quotas of control planes; see \"pebbledash quota list\": %v\n", err)
 		}
@@ -117,6 +111,17 @@ func warnOfMigratedQuotas(ctx context.Context, out io.Writer, from, to migrate.E
 		return there != nil && there.QuotaBytes == e.QuotaBytes
 	})
 	warnOfLostQuotas(out, "a migration copies no stored quotas of control planes; run this against the new cluster:", source.stored())
+}
+
+// dialConfigOf returns the configuration for a single question to one side of a migration.
+func dialConfigOf(e migrate.Endpoint) dial.Config {
+	cfg := dial.Config{Endpoints: e.URLs, User: e.User, Password: e.Password, DialTimeout: askTimeout}
+	// Package dial refuses a TLS configuration for a plain URL.
+	if secure := slices.DeleteFunc(slices.Clone(e.URLs), isPlainURL); len(secure) > 0 {
+		cfg.Endpoints = secure
+		cfg.TLS = e.TLS
+	}
+	return cfg
 }
 
 func isPlainURL(url string) bool { return strings.HasPrefix(strings.ToLower(url), "http://") }

@@ -25,6 +25,11 @@ type Manifest struct {
 
 // ParseManifest reads a pod, or etcd's configuration file, from the content of the file at path.
 func ParseManifest(path string, content []byte) (Manifest, error) {
+	return ParseManifestOf("etcd", path, content)
+}
+
+// ParseManifestOf is like ParseManifest, for the container that runs the given program.
+func ParseManifestOf(program, path string, content []byte) (Manifest, error) {
 	var pod corev1.Pod
 	switch err := yaml.Unmarshal(jsonyaml.Normalize(content), &pod); {
 	case err != nil:
@@ -38,11 +43,11 @@ func ParseManifest(path string, content []byte) (Manifest, error) {
 	}
 	for _, c := range pod.Spec.Containers {
 		args := slices.Concat(c.Command, c.Args)
-		if len(args) > 0 && filepath.Base(args[0]) == "etcd" {
+		if len(args) > 0 && filepath.Base(args[0]) == program {
 			return fromContainer(c, args[1:], pod.Spec.Volumes)
 		}
 	}
-	return Manifest{}, errors.New("no container of the pod has the command etcd; note that Pebbledash's image has no shell")
+	return Manifest{}, fmt.Errorf("no container of the pod has the command %s; note that Pebbledash's image has no shell", program)
 }
 
 func fromContainer(c corev1.Container, args []string, volumes []corev1.Volume) (Manifest, error) {
