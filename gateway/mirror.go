@@ -50,6 +50,14 @@ func mirrorRefusal(mirror Mirror, method string) error {
 	return nil
 }
 
+// CheckComplete returns an error while the member is a mirror that must not show its keys.
+func (s *Server) CheckComplete() error {
+	if s.cfg.Mirror == nil {
+		return nil
+	}
+	return mirrorRefusal(s.cfg.Mirror, pb.KV_Range_FullMethodName)
+}
+
 // A Destination lets a mirror's [Mirror] write to the member in whose process it runs.
 type Destination struct {
 	migration   *migrationsvc.Server

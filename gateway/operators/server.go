@@ -9,6 +9,8 @@ import (
 	"net/http"
 	"time"
 
+	"google.golang.org/grpc/status"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apiserver/pkg/authentication/request/union"
 	"k8s.io/apiserver/pkg/registry/rest"
 
@@ -49,8 +51,10 @@ type Config struct {
 	Verify func(*http.Request) error
 	// CheckHost reports whether a request uses TLS or names an allowed host. If not, it writes an error response.
 	CheckHost func(http.ResponseWriter, *http.Request) bool
-	Routes    *route.Table
-	Planes    *route.Planes
+	// CheckComplete returns an error while the member must show no keys; see gateway.Server.CheckComplete. It may be nil.
+	CheckComplete func() error
+	Routes        *route.Table
+	Planes        *route.Planes
 	// PlaneUsage returns the size and the load of each control plane.
 	PlaneUsage func() []controlplanes.Usage
 	// Kubeconfig is the optional path of a kubeconfig file for reaching kube-apiserver. If it is set, users can also
@@ -126,11 +130,14 @@ func storages(cfg *Config, g *gate, versionAuth *versionAuthorizer, count *count
 	// Start at the current time, so that resource versions keep growing across restarts.
 	first := uint64(cfg.Clock.Now().UnixMilli())
 	all := map[string]rest.Storage{}
+	loadCounts := func(ctx context.Context) ([]object, error) {
+		return whileComplete(cfg, func() ([]object, error) { return count.load(ctx) })
+	}
 	for _, s := range []*storage{
 		{kind: clusterMembers(), collection: newCollection(first, memberLoader(cfg.Source))},
 		{kind: controlPlanes(), collection: newCollection(first, planeLoader(cfg)), visible: mayReadPlane},
 		{kind: raftGroups(), collection: newCollection(first, groupLoader(cfg.Source))},
-		{kind: storedResources(), collection: newCollection(first, count.load), visible: count.mayRead},
+		{kind: storedResources(), collection: newCollection(first, loadCounts), visible: count.mayRead},
 	} {
 		s.clock = cfg.Clock
 		s.gate = g
@@ -140,6 +147,23 @@ func storages(cfg *Config, g *gate, versionAuth *versionAuthorizer, count *count
 	v := &versions{kind: objectVersions(cfg.Clock.Now), cfg: cfg, authorizer: versionAuth}
 	all[v.plural] = v
 	return all
+}
+
+// whileComplete returns the result of read, unless the member lacks a part of its keys before or after it.
+func whileComplete[T any](cfg *Config, read func() (T, error)) (result T, err error) {
+	if cfg.CheckComplete == nil {
+		return read()
+	}
+	refusal := cfg.CheckComplete()
+	if refusal == nil {
+		result, err = read()
+		refusal = cfg.CheckComplete()
+	}
+	if refusal != nil {
+		var none T
+		return none, apierrors.NewServiceUnavailable(status.Convert(refusal).Message())
+	}
+	return result, err
 }
 
 // API returns the API's handler, for calls within the process.

@@ -42,6 +42,10 @@ func (*versions) NamespaceScoped() bool { return true }
 
 // Get implements rest.Getter.
 func (s *versions) Get(ctx context.Context, name string, _ *metav1.GetOptions) (runtime.Object, error) {
+	return whileComplete(s.cfg, func() (runtime.Object, error) { return s.get(ctx, name) })
+}
+
+func (s *versions) get(ctx context.Context, name string) (runtime.Object, error) {
 	missing := apierrors.NewNotFound(v1alpha1.GroupVersion.WithResource(s.plural).GroupResource(), name)
 	first := strings.Index(name, ":")
 	last := strings.LastIndex(name, ":")
@@ -85,6 +89,10 @@ func (s *versions) Get(ctx context.Context, name string, _ *metav1.GetOptions) (
 
 // List implements rest.Lister.
 func (s *versions) List(ctx context.Context, options *internalversion.ListOptions) (runtime.Object, error) {
+	return whileComplete(s.cfg, func() (runtime.Object, error) { return s.list(ctx, options) })
+}
+
+func (s *versions) list(ctx context.Context, options *internalversion.ListOptions) (runtime.Object, error) {
 	if text, ok := searchOf(options); ok {
 		return s.find(ctx, text, options)
 	}

@@ -174,7 +174,7 @@ func (s *memberServer) openOperators() (err error) {
 	s.operators, err = operators.New(operators.Config{
 		Source: s.member, AcquireHistorySlot: s.gateway.AcquireHistorySlot, Caller: s.gateway.Caller, Verify: env.VerifyClient, Routes: c.Routes,
 		Search: s.gateway.Search, Kubeconfig: c.OperatorsKubeconfig, CheckHost: s.gateway.CheckHost, Logger: env.Logger, Clock: env.Clock,
-		Authors: s.audit.authors, Planes: s.planes, PlaneUsage: s.meter.Usage,
+		Authors: s.audit.authors, Planes: s.planes, PlaneUsage: s.meter.Usage, CheckComplete: s.gateway.CheckComplete,
 	})
 	if err != nil {
 		return err
@@ -189,6 +189,7 @@ func (s *memberServer) openOperators() (err error) {
 		QuotaBytes: cmp.Or(c.QuotaBytes, gateway.DefaultQuotaBytes), Gatherer: env.Registry,
 		Find: s.gateway.Find, Searcher: s.search, Shares: s.operators.Shares, Checkup: s.checkup.Load().Cluster,
 		PlaneResources: s.operators.PlaneResources, Banner: s.mirrorBanner,
+		CheckComplete: s.gateway.CheckComplete, ClientFlags: c.MirrorClientFlags, Kubeconfig: c.MirrorKubeconfig,
 		History: s.gateway.History, Authors: s.audit.authors, Logger: env.Logger, Clock: env.Clock,
 	})
 	if err != nil {

@@ -18,7 +18,19 @@ func (c *console) command(name string, args ...string) string {
 	if !slices.ContainsFunc(args, func(arg string) bool { return strings.HasPrefix(arg, "/") && !strings.HasPrefix(arg, c.prefix.Root()) }) {
 		args = c.withPrefix(args...)
 	}
-	return terminal.ShellCommand("pebbledash history "+name, args...)
+	if name == "apply" && c.Kubeconfig != "" {
+		args = append(slices.Clip(args), "--kubeconfig="+c.Kubeconfig)
+	}
+	return terminal.ShellCommand("pebbledash history "+name, c.withClientFlags(args...)...)
+}
+
+// withClientFlags adds Config.ClientFlags to a command's arguments, and then the user, for whose password the command asks.
+func (c *console) withClientFlags(args ...string) []string {
+	args = slices.Concat(args, c.ClientFlags)
+	if len(c.ClientFlags) > 0 && c.login != "" {
+		args = append(args, "--user="+c.login)
+	}
+	return args
 }
 
 // withPrefix adds --etcd-prefix to a command's arguments, unless the prefix is the default.

@@ -2,6 +2,7 @@ package console
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"embed"
 	"encoding/json"
@@ -83,8 +84,14 @@ type Config struct {
 	Checkup func(context.Context) *checkup.Cluster
 	// Banner returns a notice for the top of every page, unless its Summary is empty. It may be nil.
 	Banner func() checkup.Finding
-	Logger *slog.Logger
-	Clock  clock.Clock
+	// CheckComplete returns an error while the member must show no keys; see gateway.Server.CheckComplete. It may be nil.
+	CheckComplete func() error
+	// ClientFlags are added to the suggested commands, if their defaults would reach another store. It may be empty.
+	ClientFlags []string
+	// Kubeconfig is added to the suggested commands that write. It may be empty.
+	Kubeconfig string
+	Logger     *slog.Logger
+	Clock      clock.Clock
 }
 
 // New returns the handler for all paths below Path.
@@ -100,9 +107,9 @@ func New(cfg Config) (http.Handler, error) {
 				return nil, err
 			}
 			c.pages[r.page] = t
-			handler = c.page(r.page, r.fill)
+			handler = c.page(r)
 		case r.data != nil:
-			handler = c.jsonHandler(r.data)
+			handler = c.jsonHandler(r)
 		default:
 			handler = http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) { http.ServeFileFS(w, req, files, "pages/"+r.path) })
 		}
@@ -131,10 +138,12 @@ type routeSpec struct {
 	path, page string
 	fill       func(*console, *http.Request) (title string, data any, err error)
 	data       func(*console, *http.Request) (any, error)
+	// showsNoKeys is set if the route works on a mirror without a complete copy.
+	showsNoKeys bool
 }
 
 var routes = []routeSpec{
-	{path: "", page: "overview", fill: (*console).overview},
+	{path: "", page: "overview", fill: (*console).overview, showsNoKeys: true},
 	{path: "store", page: "store", fill: (*console).storeUsage},
 	{path: "planes", page: "planes", fill: (*console).controlPlanes},
 	{path: "find", page: "find", fill: (*console).find},
@@ -145,7 +154,7 @@ var routes = []routeSpec{
 	{path: "changed", page: "changed", fill: (*console).changesBetween},
 	{path: "live", page: "live", fill: (*console).live},
 	{path: "live/changes", data: (*console).changes},
-	{path: "state", data: (*console).state},
+	{path: "state", data: (*console).state, showsNoKeys: true},
 	{path: "console.css"},
 	{path: "console.js"},
 	{path: "icon.svg"},
@@ -166,7 +175,9 @@ type console struct {
 	// isShared is set if the store has several control planes, and the request's user may see one. The pages then show
 	// only the chosen one.
 	isShared bool
-	pages    map[string]*template.Template
+	// login is the user whose password the request has.
+	login string
+	pages map[string]*template.Template
 	// countSem ensures that only one goroutine at a time counts the stored resources.
 	countSem chan struct{}
 }
@@ -240,17 +251,47 @@ type view struct {
 	Data                        any
 	// Plane is the chosen control plane, if the store has several.
 	Plane route.Prefix
-	// Banner is the result of Config.Banner.
-	Banner checkup.Finding
+	// Banner is the result of console.banner.
+	Banner []finding
 }
 
-// page returns the handler for one page. The handler passes the data from the fill function to the named template.
-func (c *console) page(name string, fill func(*console, *http.Request) (title string, data any, err error)) http.Handler {
+// banner returns the notice for the top of every page, if there is one.
+func (c *console) banner() []finding {
+	if c.Banner == nil {
+		return nil
+	}
+	f := c.Banner()
+	if f.Summary == "" {
+		return nil
+	}
+	return []finding{{cmp.Or(string(f.Level), "good"), f.Summary, f.Advice}}
+}
+
+// whileComplete calls read. If the route shows keys, it fails if the member lacks a part of them before or after that.
+func (c *console) whileComplete(spec routeSpec, read func() error) error {
+	if spec.showsNoKeys || c.CheckComplete == nil {
+		return read()
+	}
+	if err := c.CheckComplete(); err != nil {
+		return err
+	}
+	err := read()
+	return cmp.Or(c.CheckComplete(), err)
+}
+
+// page returns the handler for one page. The handler passes the data from the route's fill function to its template.
+func (c *console) page(spec routeSpec) http.Handler {
+	name := spec.page
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c := c.forRequest(w, r)
 		templateName := name
 		code := http.StatusOK
-		title, data, err := fill(c, r)
+		var title string
+		var data any
+		err := c.whileComplete(spec, func() (err error) {
+			title, data, err = spec.fill(c, r)
+			return err
+		})
 		if err != nil {
 			templateName = "error"
 			code = codeOf(err)
@@ -260,10 +301,7 @@ func (c *console) page(name string, fill func(*console, *http.Request) (title st
 			code = form.status()
 		}
 		var out bytes.Buffer
-		v := view{Title: title, Active: name, User: callerOf(r).User(), Member: c.Name, IsCutOff: c.Source.IsCutOff(), Data: data}
-		if c.Banner != nil {
-			v.Banner = c.Banner()
-		}
+		v := view{Title: title, Active: name, User: callerOf(r).User(), Member: c.Name, IsCutOff: c.Source.IsCutOff(), Data: data, Banner: c.banner()}
 		if c.isShared {
 			v.Plane = c.prefix
 		}
@@ -278,12 +316,16 @@ func (c *console) page(name string, fill func(*console, *http.Request) (title st
 	})
 }
 
-// jsonHandler returns a handler that sends the result of getData as JSON.
-func (c *console) jsonHandler(getData func(*console, *http.Request) (any, error)) http.Handler {
+// jsonHandler returns a handler that sends the route's data as JSON.
+func (c *console) jsonHandler(spec routeSpec) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		data, err := getData(c.forRequest(w, r), r)
+		var data any
+		err := c.whileComplete(spec, func() (err error) {
+			data, err = spec.data(c.forRequest(w, r), r)
+			return err
+		})
 		if err != nil {
-			http.Error(w, err.Error(), codeOf(err))
+			http.Error(w, failureOf(err).Text, codeOf(err))
 			return
 		}
 		w.Header().Set("Content-Type", "application/json")

@@ -39,7 +39,8 @@
 //     header must be an IP address or localhost, because any other name may be a DNS rebinding attack.
 //  3. Pages change nothing. Other sites can neither read them nor show them in a frame.
 //  4. Values of Secrets are hidden until explicitly requested.
-//  5. Keys and values are always escaped, so a browser never interprets them as HTML.
+//  5. A mirror without a complete copy shows only the overview.
+//  6. Keys and values are always escaped, so a browser never interprets them as HTML.
 //
 // # Large stores
 //

@@ -53,7 +53,7 @@ func (c *console) find(r *http.Request) (string, any, error) {
 		p.Next = Path + "find?" + url.Values{"q": {q.String()}, "after": {string(all[len(all)-1].Key)}}.Encode()
 	}
 	if text := q.String(); text != "" && !strings.HasPrefix(text, "-") {
-		p.Command = terminal.ShellCommand("pebbledash find", c.withPrefix(text)...)
+		p.Command = terminal.ShellCommand("pebbledash find", c.withClientFlags(c.withPrefix(text)...)...)
 	}
 	return "Find", p, nil
 }

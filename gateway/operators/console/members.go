@@ -27,7 +27,7 @@ type part struct {
 	IsFlag bool
 }
 
-// flagPattern matches a command-line flag. console.js has the same pattern.
+// flagPattern matches a command-line flag.
 var flagPattern = regexp.MustCompile(`--[a-z-]+`)
 
 // Parts splits f.Advice into command-line flags and the text between them.

@@ -53,7 +53,21 @@ func (c *console) overview(r *http.Request) (string, any, error) {
 func (c *console) state(r *http.Request) (any, error) {
 	var o overview
 	err := c.loadOverview(r, &o)
+	if err != nil {
+		return nil, err
+	}
+	if o.State.HealthHTML, err = c.renderFindings(o.State.Health); err != nil {
+		return nil, err
+	}
+	o.State.BannerHTML, err = c.renderFindings(c.banner())
 	return o.State, err
+}
+
+// renderFindings returns the same HTML that a page has for the findings.
+func (c *console) renderFindings(all []finding) (string, error) {
+	var html strings.Builder
+	err := c.pages["overview"].ExecuteTemplate(&html, "findings", all)
+	return html.String(), err
 }
 
 // loadOverview fills o with the current state of the cluster.
@@ -123,10 +137,13 @@ func (c *console) loadPlane(r *http.Request, o *overview) error {
 
 // state holds the live data of the overview page. The browser fetches it periodically.
 type state struct {
-	Health   []finding             `json:"health"`
-	Revision int64                 `json:"revision"`
-	Groups   map[string]groupState `json:"groups"`
-	Bytes    int64                 `json:"bytes"`
+	Health []finding `json:"health"`
+	// HealthHTML and BannerHTML replace those parts of an open page.
+	HealthHTML string                `json:"healthHTML"`
+	BannerHTML string                `json:"bannerHTML"`
+	Revision   int64                 `json:"revision"`
+	Groups     map[string]groupState `json:"groups"`
+	Bytes      int64                 `json:"bytes"`
 	// PlaneBytes and PlaneQuota describe overview.Plane.
 	PlaneBytes int64  `json:"planeBytes,omitempty"`
 	PlaneQuota string `json:"planeQuota,omitempty"`

@@ -25,6 +25,7 @@ func (c *console) forRequest(w http.ResponseWriter, r *http.Request) *console {
 	}
 	ofKeys := c.Planes.Of([]byte(cmp.Or(q.Get("key"), q.Get("prefix"), q.Get("of"))))
 	own := *c
+	own.login, _, _ = r.BasicAuth()
 	own.prefix = c.Planes.Configured()
 	own.isShared = len(visible) > 0 && c.Planes.Count() > 1
 	for _, p := range append([]route.Prefix{ofKeys, chosen, own.prefix}, visible...) {

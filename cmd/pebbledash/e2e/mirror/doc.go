@@ -27,6 +27,7 @@
 //	admit_test.go      the certificates that a mirror admits
 //	kubeadm_test.go    its defaults on the nodes of kubeadm
 //	settings_test.go   its variables, as people write them
+//	console_test.go    what its console shows and suggests
 //	recovery_test.go   a changed or lost source, a damaged copy, and the clients of a mirror that is behind
 //	follow_test.go     large revisions, errors, comparisons, and the commands that read
 package mirror

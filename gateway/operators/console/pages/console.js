@@ -42,41 +42,60 @@ const plot = (svg, values) => {
   path.setAttribute("d", line);
 };
 
-// Findings are replaced only when they change, because screen readers announce every replacement.
-const tell = (findings) => {
-  const health = document.getElementById("health");
-  const isShown = (f, i) => health.children[i]?.textContent === f.what + " " + f.advice;
-  if (findings.length === health.children.length && findings.every(isShown)) return;
-  health.replaceChildren(
-    ...findings.map((f) => {
-      const p = document.createElement("p");
-      p.className = f.level === "gone" ? "bad" : f.level;
-      const [what, advice] = [document.createElement("strong"), document.createElement("span")];
-      what.textContent = f.what;
-      // Every second part is a flag.
-      advice.append(...f.advice.split(/(--[a-z-]+)/).map((text, i) => (i % 2 ? Object.assign(document.createElement("code"), { textContent: text }) : text)));
-      p.append(what, " ", advice);
-      return p;
-    }),
-  );
+// tell shows findings that the member has rendered. It replaces only what has changed, because screen readers announce
+// every replacement, and the reader may have selected some text.
+const tell = (element, html) => {
+  if (!element) return;
+  const fresh = Object.assign(document.createElement("div"), { innerHTML: html });
+  const patch = (old, now) => {
+    if (old.innerHTML === now.innerHTML) return;
+    if (old.children.length !== now.children.length || !old.matches("div, p")) return old.replaceChildren(...now.childNodes);
+    [...now.children].forEach((child, i) => {
+      if (old.children[i].className !== child.className) old.children[i].className = child.className;
+      patch(old.children[i], child);
+    });
+  };
+  patch(element, fresh);
+};
+
+const banner = document.getElementById("banner");
+const health = document.getElementById("health");
+
+// follow keeps the banner and the findings true. It passes each state to show, or nothing if the member has not sent one.
+const follow = (show) => {
+  let seen = new Date();
+  const look = async () => {
+    let state;
+    try {
+      state = await (await poll("/console/state", { signal: AbortSignal.timeout(3 * interval) })).json();
+    } catch {
+      const [what, advice] = banner
+        ? ["This mirror does not answer.", "It last did at " + clock(seen) + ". Look at its log."]
+        : ["This member does not answer.", "This page is from " + clock(seen) + ". Look at another member's console."];
+      if (banner) tell(health, "");
+      tell(banner || health, `<p class="bad"><strong>${what}</strong> <span>${advice}</span></p>`);
+      return show();
+    }
+    seen = new Date();
+    tell(banner, state.bannerHTML);
+    tell(health, state.healthHTML);
+    show(state);
+  };
+  const again = () => {
+    const next = () => setTimeout(again, interval);
+    document.hidden ? next() : look().then(next, next);
+  };
+  again();
 };
 
 const overview = () => {
   let before, when;
-  let seen = new Date();
-  const look = async () => {
-    let answer;
-    try {
-      answer = await poll("/console/state", { signal: AbortSignal.timeout(5 * interval) });
-    } catch {
-      tell([{ level: "gone", what: "This member does not answer.", advice: "This page is from " + clock(seen) + ". Look at another member's console." }]);
+  follow((state) => {
+    if (!state) {
       before = undefined;
       return;
     }
-    const state = await answer.json();
     const now = performance.now();
-    seen = new Date();
-    tell(state.health);
     for (const e of document.querySelectorAll("[data-number]")) e.textContent = number(at(state, e.dataset.number) || 0);
     for (const e of document.querySelectorAll("[data-text]")) e.textContent = at(state, e.dataset.text) || "";
     for (const e of document.querySelectorAll("[data-cell]")) {
@@ -102,12 +121,7 @@ const overview = () => {
     }
     before = state;
     when = now;
-  };
-  const again = () => {
-    const next = () => setTimeout(again, interval);
-    document.hidden ? next() : look().then(next, next);
-  };
-  again();
+  });
 };
 
 // The live page polls for the changes since its last request.
@@ -168,7 +182,8 @@ const live = (table) => {
 
 const changes = document.getElementById("changes");
 if (changes) live(changes);
-if (document.getElementById("health")) overview();
+if (health) overview();
+else if (banner) follow(() => {});
 
 // Times are shown in the browser's time zone, and forms send that zone.
 for (const e of document.querySelectorAll("time")) {
