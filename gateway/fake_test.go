@@ -81,6 +81,12 @@ var (
 	_ Store = (*member.Member)(nil)
 )
 
+func (*fakeStore) Sight(context.Context, int64, time.Duration) error { return nil }
+
+func (*fakeStore) Purges(int64) ([]member.RecordedPurge, error) { return nil, nil }
+
+func (*fakeStore) FollowPurge(context.Context, member.RecordedPurge) error { return nil }
+
 const (
 	fakeCluster  = 0xc1
 	fakeMember   = 0x3e

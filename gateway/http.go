@@ -159,6 +159,9 @@ func (s *Server) storeChecks() (checks []health.Check) {
 	for _, c := range s.store.Checks() {
 		checks = append(checks, health.Check{Name: c.Name, Run: c.Run})
 	}
+	if s.cfg.Mirror != nil {
+		checks = append(checks, health.Check{Name: "mirror_in_step", Run: s.checkMirrorInStep})
+	}
 	return checks
 }
 

@@ -2,9 +2,12 @@ package gateway
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"math"
 	"net"
 	"strings"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
@@ -108,4 +111,19 @@ func (c ownerCredentials) Clone() credentials.TransportCredentials { return c }
 
 func (ownerCredentials) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	return c, users.Owner{}, nil
+}
+
+// checkMirrorInStep fails while a mirror lacks changes that its source may have.
+func (s *Server) checkMirrorInStep(ctx context.Context) error {
+	switch st := s.cfg.Mirror.Status(ctx); {
+	case st.State == migrationpb.StandbyStatus_IN_STEP, st.State == migrationpb.StandbyStatus_PROMOTED:
+		return nil
+	case st.InStepUnixMs == 0:
+		return errors.New(`the mirror has not been in step with its source yet; see "pebbledash mirror status"`)
+	case st.State == migrationpb.StandbyStatus_DIFFERS:
+		return errors.New(`the mirror differs from its source; see "pebbledash mirror status"`)
+	default:
+		return fmt.Errorf(`the mirror was last in step with its source at %s; see "pebbledash mirror status"`,
+			time.UnixMilli(st.InStepUnixMs).UTC().Format(time.RFC3339))
+	}
 }

@@ -67,7 +67,7 @@ func (s *Server) registerServices() {
 		historypb.RegisterQuotasServer(g, &planesvc.QuotasServer{
 			Base: &s.Base, Store: s.store, PlaneQuotas: s.cfg.PlaneQuotas, HoldsFormat: s.cfg.HoldsFormat,
 		})
-		historypb.RegisterPurgeServer(g, &historysvc.PurgeServer{Base: &s.Base, Store: s.store, Purger: s.cfg.Purger})
+		historypb.RegisterPurgeServer(g, &historysvc.PurgeServer{Base: &s.Base, Store: s.store, Mirror: s.cfg.Mirror, Purger: s.cfg.Purger})
 		searchpb.RegisterSearchServer(g, s.search)
 		// As in etcd, the health service knows only the empty service name, which stands for the whole
 		// server.

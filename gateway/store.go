@@ -7,6 +7,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/controlplanes"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/migrationsvc"
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/backup"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -17,6 +18,9 @@ import (
 
 // Store is the part of *member.Member that the gateway uses. All methods may be called concurrently.
 type Store interface {
+	migrationsvc.SightingStore
+	migrationsvc.PurgeStore
+
 	// Do runs a write, and returns when it is applied on this member.
 	//
 	// If the caller has checked the request against a table of records, such as the users, it passes that table's

@@ -5,11 +5,14 @@ import (
 	"context"
 	"errors"
 	"io"
+	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
+	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
@@ -115,4 +118,26 @@ func (c *changeStream) Read(p []byte) (int, error) {
 	n := copy(p, c.unread)
 	c.unread = c.unread[n:]
 	return n, nil
+}
+
+// Behind returns how far the cluster is behind its source, if it is a mirror or the destination of a migration. m is one of its
+// backups. The result is 0 if the cluster does not continue m.
+func Behind(ctx context.Context, cfg dial.Config, m *backup.Manifest) (behind time.Duration, err error) {
+	conn, err := dial.First(ctx, cfg, func(ctx context.Context, conn *grpc.ClientConn) error {
+		ctx, cancel := context.WithTimeout(ctx, beginTimeout)
+		defer cancel()
+		changes, err := openChanges(ctx, backuppb.NewBackupClient(conn), m.Mark, true, nil)
+		if err == nil {
+			behind = changes.head.Lag.Behind
+			changes.close()
+		}
+		if isDiverged(err) || errors.Is(err, errOldMember) {
+			return nil
+		}
+		return err
+	})
+	if err != nil {
+		return 0, err
+	}
+	return behind, conn.Close()
 }

@@ -175,6 +175,7 @@ func (c *creator) beginIncremental(ctx context.Context, client backuppb.BackupCl
 	m.Line = previous.Line
 	m.Mark = head.To
 	m.MemberTime = head.Time
+	m.Lag = head.Lag
 	c.manifest = m
 	c.transfer = func(ctx context.Context) error {
 		defer changes.close()

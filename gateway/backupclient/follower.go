@@ -16,6 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/backup"
+	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 const (
@@ -91,7 +92,9 @@ type Follower struct {
 	end backup.Point
 	// coveredAt is the last time at which the repository was fully up to date. It has a monotonic clock reading.
 	coveredAt time.Time
-	// backedUpAt is when the last backup began. It has a monotonic clock reading.
+	// sourceLag is how far the member was behind its source when it was last asked, if it is a mirror.
+	sourceLag time.Duration
+	// backedUpAt is when the last backup began, or when the mirror that sent it was last in step. It has a monotonic clock reading.
 	backedUpAt time.Time
 	// caughtUp is set when this process first brings the repository up to date.
 	caughtUp bool
@@ -132,6 +135,7 @@ func (f *Follower) HasCaughtUp() bool {
 func (f *Follower) CheckReady() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	maxLag := maxMissedIntervals*f.cfg.Interval + headTimeout
 	switch lag := f.cfg.Clock.Since(f.coveredAt); {
 	case !f.caughtUp:
 		return errors.New("the repository has not caught up with the cluster yet")
@@ -139,7 +143,9 @@ func (f *Follower) CheckReady() error {
 		return errors.New("the newest changes cannot be restored until a new backup is complete; the log has the reason")
 	case f.damagedAt.After(f.fullAt):
 		return errors.New("a rehearsal has failed, and the next full backup is not complete yet; the log has the reason")
-	case lag > maxMissedIntervals*f.cfg.Interval+headTimeout:
+	case lag > maxLag && f.sourceLag > member.MaxSightingAge:
+		return fmt.Errorf(`the member is a copy that was last in step with its source %v ago; see "pebbledash mirror status"`, lag.Round(time.Second))
+	case lag > maxLag:
 		return fmt.Errorf("the repository was last up to date %v ago; check the log, the members and the repository", lag.Round(time.Second))
 	}
 	return nil
@@ -270,7 +276,8 @@ func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Durat
 	// reported lag.
 	now := f.cfg.Clock.Now()
 	f.coveredAt = now.Add(-max(now.Sub(end.Time), 0))
-	f.backedUpAt = now.Add(-max(now.Sub(newest.Time), 0))
+	age := max(now.Sub(newest.Time), 0)
+	f.backedUpAt = now.Add(-age - newest.Lag.Behind)
 	f.next = &position{newest.Line, tip}
 	f.baseID = newest.ID
 	f.end = end
@@ -281,7 +288,7 @@ func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Durat
 	if !f.restorable || newest.KeyID != f.cfg.Repository.Key.ID() {
 		return 0, nil
 	}
-	return f.cfg.IncrementalEvery - now.Sub(f.backedUpAt), nil
+	return f.cfg.IncrementalEvery - age, nil
 }
 
 // backUp adds a backup.
@@ -309,16 +316,16 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	}
 	f.metrics.recordAdded(m.Kind(), m.NewBytes)
 	f.cfg.Logger.Info("added a backup", "id", m.ID, "kind", m.Kind(), "line", m.Line, "revision", m.Revision,
-		"new_bytes", m.NewBytes, "unconfirmed", m.Unconfirmed, "has_hash", m.Hash != nil, "took", f.cfg.Clock.Since(began))
+		"new_bytes", m.NewBytes, "unconfirmed", m.Unconfirmed, "behind", m.Lag.Behind, "has_hash", m.Hash != nil, "took", f.cfg.Clock.Since(began))
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.restorable = f.next != nil
 	f.baseID = m.ID
-	f.backedUpAt = began
+	f.backedUpAt = began.Add(-m.Lag.Behind)
 	// Unconfirmed means that the backup may be stale, for example because the member had no quorum.
 	if !m.Unconfirmed {
-		f.markCaughtUpLocked(began)
+		f.markCaughtUpLocked(began, m.Lag)
 	}
 	f.extendLocked(m.Point())
 	if f.damagedAt.After(f.fullAt) {
@@ -379,11 +386,14 @@ func (f *Follower) extendLocked(p backup.Point) {
 	}
 }
 
-func (f *Follower) markCaughtUpLocked(t time.Time) {
-	f.caughtUp = true
-	if t.After(f.coveredAt) {
+// markCaughtUpLocked notes that the repository has all that the member had when it was asked.
+func (f *Follower) markCaughtUpLocked(asked time.Time, lag backup.Lag) {
+	// Until now, coveredAt may have been this process's start.
+	if t := asked.Add(-lag.Behind); t.After(f.coveredAt) || !f.caughtUp {
 		f.coveredAt = t
 	}
+	f.caughtUp = true
+	f.sourceLag = lag.Behind
 }
 
 // prune applies the retention rule. If the repository is in use, for example by another Follower's backup, prune

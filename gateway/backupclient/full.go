@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -34,6 +35,11 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 		return errors.New("the server's first message has no backup header")
 	}
 	m := manifestOf(head)
+	if len(head.Lag) > 0 {
+		if err := json.Unmarshal(head.Lag, &m.Lag); err != nil {
+			return fmt.Errorf("the server's backup header is malformed: %w", err)
+		}
+	}
 	if hasCorruptAlarm(m) && !c.allowCorrupt {
 		c.corruptEndpoints = append(c.corruptEndpoints, conn.Target())
 		return errCorruptAlarm

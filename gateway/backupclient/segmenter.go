@@ -42,6 +42,8 @@ type segmenter struct {
 	firstEndpoint int
 	// last is the header of the last stored [backup.Segment].
 	last backup.ChangesHead
+	// lag is that of the last change set, stored or not.
+	lag backup.Lag
 	// storedAt is when the last [backup.Segment] was stored.
 	storedAt time.Time
 	// loggedAt is when a failure was last logged. It is zero as long as changes are stored successfully.
@@ -119,7 +121,7 @@ func (s *segmenter) step(ctx context.Context) error {
 		s.extendLocked(backup.Point{Revision: s.last.To.Revision, Time: s.last.Time})
 		s.next = (&position{from.line, to})
 		if s.restorable {
-			s.markCaughtUpLocked(began)
+			s.markCaughtUpLocked(began, s.lag)
 			s.metrics.revision.Set(float64(to.Revision))
 		}
 	default:
@@ -206,8 +208,10 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 	// Advance the new segment's timestamp if necessary, so that it sorts after the previous backup or segment.
 	head := changes.head.OrderedAfter(previous)
 	// Skip this segment if nothing has changed and the last segment is recent. TablesSum detects changes to users,
-	// roles and alarms.
-	if head.To == head.After && head.To == s.last.To && head.TablesSum == s.last.TablesSum && s.cfg.Clock.Since(s.storedAt) < idleInterval {
+	// roles and alarms. A mirror that is cut off has no later time to show.
+	s.lag = head.Lag
+	isRecent := s.cfg.Clock.Since(s.storedAt) < idleInterval || (head.Lag.Behind > 0 && !changes.head.Time.After(s.last.Time))
+	if head.To == head.After && head.To == s.last.To && head.TablesSum == s.last.TablesSum && isRecent {
 		return head.To, nil
 	}
 	size, err := s.repository.AddSegment(ctx, from.line, head, changes)

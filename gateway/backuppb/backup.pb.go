@@ -191,7 +191,9 @@ type Head struct {
 	// time is the member's time at the revision, in milliseconds since 1970.
 	Time int64 `protobuf:"varint,12,opt,name=time,proto3" json:"time,omitempty"`
 	// unconfirmed is set if the member had no quorum, or could not catch up. The backup may lack the newest writes.
-	Unconfirmed   bool `protobuf:"varint,13,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
+	Unconfirmed bool `protobuf:"varint,13,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
+	// lag is the JSON of backup.Lag. It tells how far a mirror is behind its source; time is that much earlier.
+	Lag           []byte `protobuf:"bytes,14,opt,name=lag,proto3" json:"lag,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -315,6 +317,13 @@ func (x *Head) GetUnconfirmed() bool {
 		return x.Unconfirmed
 	}
 	return false
+}
+
+func (x *Head) GetLag() []byte {
+	if x != nil {
+		return x.Lag
+	}
+	return nil
 }
 
 type Files struct {
@@ -674,7 +683,7 @@ const file_gateway_backuppb_backup_proto_rawDesc = "" +
 	"\x04head\x18\x01 \x01(\v2\x1a.pebbledash.backup.v1.HeadH\x00R\x04head\x123\n" +
 	"\x05files\x18\x02 \x01(\v2\x1b.pebbledash.backup.v1.FilesH\x00R\x05files\x12\x16\n" +
 	"\x05chunk\x18\x03 \x01(\fH\x00R\x05chunkB\x06\n" +
-	"\x04what\"\xf0\x02\n" +
+	"\x04what\"\x82\x03\n" +
 	"\x04Head\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12\x1b\n" +
@@ -690,7 +699,8 @@ const file_gateway_backuppb_backup_proto_rawDesc = "" +
 	" \x01(\x04R\x05bytes\x12.\n" +
 	"\x04mark\x18\v \x01(\v2\x1a.pebbledash.backup.v1.MarkR\x04mark\x12\x12\n" +
 	"\x04time\x18\f \x01(\x03R\x04time\x12 \n" +
-	"\vunconfirmed\x18\r \x01(\bR\vunconfirmed\"9\n" +
+	"\vunconfirmed\x18\r \x01(\bR\vunconfirmed\x12\x10\n" +
+	"\x03lag\x18\x0e \x01(\fR\x03lag\"9\n" +
 	"\x05Files\x120\n" +
 	"\x05files\x18\x01 \x03(\v2\x1a.pebbledash.backup.v1.FileR\x05files\"F\n" +
 	"\x04File\x12\x12\n" +

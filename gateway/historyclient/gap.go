@@ -49,9 +49,11 @@ func (p Period) ends(g *historypb.Gap) string {
 	if g.FromTime > 0 {
 		from = p.FormatTime(g.FromTime)
 	}
-	to := "not copied yet"
+	to := "time unknown"
 	if g.ToTime > 0 {
 		to = p.FormatTime(g.ToTime)
+	} else if g.To > p.Head.Revision {
+		to = "not copied yet"
 	}
 	return fmt.Sprintf("revision %d (%s) and revision %d (%s)", g.From, from, g.To, to)
 }
@@ -61,7 +63,7 @@ type GapBounds struct {
 	// From and To are the complete revisions before and after the gap.
 	From int64 `json:"from"`
 	To   int64 `json:"to"`
-	// FromTime and ToTime are when these revisions arrived.
+	// FromTime and ToTime are times at which these revisions were current.
 	FromTime *time.Time `json:"fromTime,omitempty"`
 	ToTime   *time.Time `json:"toTime,omitempty"`
 }

@@ -206,7 +206,8 @@ type Moment_Revision struct {
 }
 
 type Moment_Time struct {
-	// time is in milliseconds since 1970; it stands for the newest revision then.
+	// time is in milliseconds since 1970; it stands for the newest revision then. A mirror refuses a time
+	// at which it was not in step with its source, with FAILED_PRECONDITION.
 	Time int64 `protobuf:"varint,2,opt,name=time,proto3,oneof"`
 }
 
@@ -433,7 +434,7 @@ type Gap struct {
 	// from and to are the complete revisions before and after the gap. The source never had the states between them.
 	From int64 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`
 	To   int64 `protobuf:"varint,2,opt,name=to,proto3" json:"to,omitempty"`
-	// from_time and to_time are when these revisions arrived, in milliseconds since 1970, or 0 if that is unknown.
+	// from_time and to_time are times at which these revisions were current, in milliseconds since 1970, or 0 if that is unknown.
 	// to_time is 0 until the gap is filled.
 	FromTime      int64 `protobuf:"varint,3,opt,name=from_time,json=fromTime,proto3" json:"from_time,omitempty"`
 	ToTime        int64 `protobuf:"varint,4,opt,name=to_time,json=toTime,proto3" json:"to_time,omitempty"`
@@ -1020,7 +1021,11 @@ type PurgeProgressResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Members []*MemberPurgeProgress `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
 	// purged_at has, for each range of the request, the revision of the last purge of exactly that range, or 0.
-	PurgedAt      []int64 `protobuf:"varint,2,rep,packed,name=purged_at,json=purgedAt,proto3" json:"purged_at,omitempty"`
+	PurgedAt []int64 `protobuf:"varint,2,rep,packed,name=purged_at,json=purgedAt,proto3" json:"purged_at,omitempty"`
+	// unreached describes each copy in a mirror's directory that no purge reaches, and the remedy.
+	Unreached []string `protobuf:"bytes,3,rep,name=unreached,proto3" json:"unreached,omitempty"`
+	// has_source is set for a mirror and for the destination of a migration. No purge reaches their source.
+	HasSource     bool `protobuf:"varint,4,opt,name=has_source,json=hasSource,proto3" json:"has_source,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1067,6 +1072,20 @@ func (x *PurgeProgressResponse) GetPurgedAt() []int64 {
 		return x.PurgedAt
 	}
 	return nil
+}
+
+func (x *PurgeProgressResponse) GetUnreached() []string {
+	if x != nil {
+		return x.Unreached
+	}
+	return nil
+}
+
+func (x *PurgeProgressResponse) GetHasSource() bool {
+	if x != nil {
+		return x.HasSource
+	}
+	return false
 }
 
 type MemberPurgeProgress struct {
@@ -1493,10 +1512,13 @@ const file_gateway_historypb_history_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"e\n" +
 	"\x14PurgeProgressRequest\x127\n" +
 	"\x06ranges\x18\x01 \x03(\v2\x1f.pebbledash.history.v1.KeyRangeR\x06ranges\x12\x14\n" +
-	"\x05check\x18\x02 \x01(\bR\x05check\"z\n" +
+	"\x05check\x18\x02 \x01(\bR\x05check\"\xb7\x01\n" +
 	"\x15PurgeProgressResponse\x12D\n" +
 	"\amembers\x18\x01 \x03(\v2*.pebbledash.history.v1.MemberPurgeProgressR\amembers\x12\x1b\n" +
-	"\tpurged_at\x18\x02 \x03(\x03R\bpurgedAt\"y\n" +
+	"\tpurged_at\x18\x02 \x03(\x03R\bpurgedAt\x12\x1c\n" +
+	"\tunreached\x18\x03 \x03(\tR\tunreached\x12\x1d\n" +
+	"\n" +
+	"has_source\x18\x04 \x01(\bR\thasSource\"y\n" +
 	"\x13MemberPurgeProgress\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bfinished\x18\x02 \x01(\x03R\bfinished\x12\x18\n" +

@@ -37,6 +37,9 @@ func (m *migration) compareKeys(ctx context.Context, revision int64) (hash uint3
 
 // hashBoth returns the destination's and the source's HashKV. It may run beside [migration.follow].
 func (m *migration) hashBoth(ctx context.Context, revision, compacted int64) (got, want *pb.HashKVResponse, err error) {
+	if got, want, err = m.hashAfterPurge(ctx, revision); got != nil || err != nil {
+		return got, want, err
+	}
 	group, hashCtx := errgroup.WithContext(ctx)
 	group.Go(func() (err error) {
 		if want, err = m.src.hash(hashCtx, revision, compacted); err != nil {

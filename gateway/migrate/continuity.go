@@ -42,7 +42,7 @@ func (m *migration) checkContinuity(ctx context.Context) error {
 	}
 	m.compacted = max(m.compacted, compacted)
 	isEqual := false
-	if first := max(last-overlapRevisions, mvcc.FirstRevision) + 1; first > m.compacted {
+	if first := max(last-overlapRevisions, mvcc.FirstRevision) + 1; first > max(m.compacted, m.sentCompacted) {
 		isEqual, err = m.compareEvents(ctx, first, last)
 	} else {
 		isEqual, err = m.compareHashes(ctx, last)

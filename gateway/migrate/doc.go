@@ -49,6 +49,8 @@
 //	batch.go        batches of revisions and leases for the destination
 //	gap.go          reconstruction of deletions lost to the source's compaction
 //	continuity.go   the check that a source was not restored
+//	sightings.go    tells the destination which times it has seen
+//	purges.go       the source's purges, and what a purge at the destination changes
 //	finish.go       Finish: the steps that end a migration
 //	users.go        reading the source's users and roles
 //	compare.go      comparison of both clusters' hashes and leases

@@ -91,6 +91,9 @@ func (m *migration) poll(ctx context.Context) error {
 	if m.head = head.Revision; m.head == m.batch.lastAcked {
 		m.lag = 0 // Otherwise the delay of the last change would stand for as long as the source is idle.
 	}
+	if err := m.sight(ctx, now, m.head); err != nil {
+		return err
+	}
 	m.cfg.mirror.sawHead(now, m.head)
 	if m.src.runsPebbledash && m.head > m.batch.lastAcked {
 		// Pebbledash may skip revision numbers, so m.head may have no event. In that case only a progress
@@ -160,6 +163,9 @@ func (m *migration) followLeasesAndCompactions(ctx context.Context) error {
 	}
 	if !st.On {
 		return errAborted
+	}
+	if err := m.followPurges(ctx, st); err != nil {
+		return err
 	}
 	if st.NoRoom != "" || m.spaceWarning != "" {
 		m.spaceWarning = checkSpace(ctx, m.cfg.To)

@@ -197,7 +197,7 @@ func (m *migration) resume(ctx context.Context, st *migrationpb.StatusResponse) 
 	if m.head = head.Revision; m.head < dstRevision {
 		return fmt.Errorf("the source is at revision %d, behind the destination at %d: %w", m.head, dstRevision, errRestored)
 	}
-	if seen := max(st.CompactRevision, st.Base, st.GapEnd); max(m.compacted, mvcc.FirstRevision) < seen {
+	if seen := copiedCompaction(st); max(m.compacted, mvcc.FirstRevision) < seen {
 		return fmt.Errorf("the source had compacted revision %d, and now has not: %w", seen, errRestored)
 	}
 	// Avoid a download if a saved snapshot or a watch can supply the missing revisions.

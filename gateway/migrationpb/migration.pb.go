@@ -85,7 +85,7 @@ func (x StandbyStatus_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use StandbyStatus_State.Descriptor instead.
 func (StandbyStatus_State) EnumDescriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{16, 0}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{24, 0}
 }
 
 type Source struct {
@@ -251,7 +251,12 @@ type StatusResponse struct {
 	// state is none that the source has had.
 	GapEnd int64 `protobuf:"varint,8,opt,name=gap_end,json=gapEnd,proto3" json:"gap_end,omitempty"`
 	// gaps holds the latest gaps, oldest first.
-	Gaps          []*Gap `protobuf:"bytes,9,rep,name=gaps,proto3" json:"gaps,omitempty"`
+	Gaps []*Gap `protobuf:"bytes,9,rep,name=gaps,proto3" json:"gaps,omitempty"`
+	// purged_revision is the revision that the cluster's last purge of its own has compacted, or 0. The source may have
+	// compacted less.
+	PurgedRevision int64 `protobuf:"varint,20,opt,name=purged_revision,json=purgedRevision,proto3" json:"purged_revision,omitempty"`
+	// followed_purge is the number of the source's last purge that the cluster has repeated, or 0.
+	FollowedPurge int64 `protobuf:"varint,21,opt,name=followed_purge,json=followedPurge,proto3" json:"followed_purge,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -347,6 +352,20 @@ func (x *StatusResponse) GetGaps() []*Gap {
 		return x.Gaps
 	}
 	return nil
+}
+
+func (x *StatusResponse) GetPurgedRevision() int64 {
+	if x != nil {
+		return x.PurgedRevision
+	}
+	return 0
+}
+
+func (x *StatusResponse) GetFollowedPurge() int64 {
+	if x != nil {
+		return x.FollowedPurge
+	}
+	return 0
 }
 
 // Gap is a range of revisions that the source has compacted before they were copied.
@@ -994,6 +1013,404 @@ func (x *AbortResponse) GetHeader() *etcdserverpb.ResponseHeader {
 	return nil
 }
 
+type SightRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId uint64                 `protobuf:"varint,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// revision is the source's answer to a linearizable read.
+	Revision int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	// age_ns is the time since that read was sent.
+	AgeNs         int64 `protobuf:"varint,3,opt,name=age_ns,json=ageNs,proto3" json:"age_ns,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SightRequest) Reset() {
+	*x = SightRequest{}
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SightRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SightRequest) ProtoMessage() {}
+
+func (x *SightRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SightRequest.ProtoReflect.Descriptor instead.
+func (*SightRequest) Descriptor() ([]byte, []int) {
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *SightRequest) GetClusterId() uint64 {
+	if x != nil {
+		return x.ClusterId
+	}
+	return 0
+}
+
+func (x *SightRequest) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *SightRequest) GetAgeNs() int64 {
+	if x != nil {
+		return x.AgeNs
+	}
+	return 0
+}
+
+type SightResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SightResponse) Reset() {
+	*x = SightResponse{}
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SightResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SightResponse) ProtoMessage() {}
+
+func (x *SightResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SightResponse.ProtoReflect.Descriptor instead.
+func (*SightResponse) Descriptor() ([]byte, []int) {
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{16}
+}
+
+// PurgesRequest selects the purges that have a greater number and a greater revision.
+type PurgesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	AfterNumber   int64                  `protobuf:"varint,1,opt,name=after_number,json=afterNumber,proto3" json:"after_number,omitempty"`
+	AfterRevision int64                  `protobuf:"varint,2,opt,name=after_revision,json=afterRevision,proto3" json:"after_revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PurgesRequest) Reset() {
+	*x = PurgesRequest{}
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PurgesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PurgesRequest) ProtoMessage() {}
+
+func (x *PurgesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PurgesRequest.ProtoReflect.Descriptor instead.
+func (*PurgesRequest) Descriptor() ([]byte, []int) {
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *PurgesRequest) GetAfterNumber() int64 {
+	if x != nil {
+		return x.AfterNumber
+	}
+	return 0
+}
+
+func (x *PurgesRequest) GetAfterRevision() int64 {
+	if x != nil {
+		return x.AfterRevision
+	}
+	return 0
+}
+
+type PurgesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// purges is sorted by number. If the cluster has forgotten a purge, the next one has all keys.
+	Purges        []*Purge `protobuf:"bytes,1,rep,name=purges,proto3" json:"purges,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PurgesResponse) Reset() {
+	*x = PurgesResponse{}
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PurgesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PurgesResponse) ProtoMessage() {}
+
+func (x *PurgesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PurgesResponse.ProtoReflect.Descriptor instead.
+func (*PurgesResponse) Descriptor() ([]byte, []int) {
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *PurgesResponse) GetPurges() []*Purge {
+	if x != nil {
+		return x.Purges
+	}
+	return nil
+}
+
+// Purge erases the values of the versions that were replaced up to its revision.
+type Purge struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Number        int64                  `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	Revision      int64                  `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	Spans         []*Span                `protobuf:"bytes,3,rep,name=spans,proto3" json:"spans,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Purge) Reset() {
+	*x = Purge{}
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Purge) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Purge) ProtoMessage() {}
+
+func (x *Purge) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Purge.ProtoReflect.Descriptor instead.
+func (*Purge) Descriptor() ([]byte, []int) {
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *Purge) GetNumber() int64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *Purge) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *Purge) GetSpans() []*Span {
+	if x != nil {
+		return x.Spans
+	}
+	return nil
+}
+
+// Span is the keys from key up to, but not including, end. An empty end means no limit.
+type Span struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	End           []byte                 `protobuf:"bytes,2,opt,name=end,proto3" json:"end,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Span) Reset() {
+	*x = Span{}
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Span) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Span) ProtoMessage() {}
+
+func (x *Span) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Span.ProtoReflect.Descriptor instead.
+func (*Span) Descriptor() ([]byte, []int) {
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *Span) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *Span) GetEnd() []byte {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+type FollowPurgeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId     uint64                 `protobuf:"varint,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Purge         *Purge                 `protobuf:"bytes,2,opt,name=purge,proto3" json:"purge,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FollowPurgeRequest) Reset() {
+	*x = FollowPurgeRequest{}
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FollowPurgeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FollowPurgeRequest) ProtoMessage() {}
+
+func (x *FollowPurgeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FollowPurgeRequest.ProtoReflect.Descriptor instead.
+func (*FollowPurgeRequest) Descriptor() ([]byte, []int) {
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *FollowPurgeRequest) GetClusterId() uint64 {
+	if x != nil {
+		return x.ClusterId
+	}
+	return 0
+}
+
+func (x *FollowPurgeRequest) GetPurge() *Purge {
+	if x != nil {
+		return x.Purge
+	}
+	return nil
+}
+
+type FollowPurgeResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FollowPurgeResponse) Reset() {
+	*x = FollowPurgeResponse{}
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FollowPurgeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FollowPurgeResponse) ProtoMessage() {}
+
+func (x *FollowPurgeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FollowPurgeResponse.ProtoReflect.Descriptor instead.
+func (*FollowPurgeResponse) Descriptor() ([]byte, []int) {
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{22}
+}
+
 type StandbyStatusRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -1002,7 +1419,7 @@ type StandbyStatusRequest struct {
 
 func (x *StandbyStatusRequest) Reset() {
 	*x = StandbyStatusRequest{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[15]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1014,7 +1431,7 @@ func (x *StandbyStatusRequest) String() string {
 func (*StandbyStatusRequest) ProtoMessage() {}
 
 func (x *StandbyStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[15]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1027,7 +1444,7 @@ func (x *StandbyStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StandbyStatusRequest.ProtoReflect.Descriptor instead.
 func (*StandbyStatusRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{15}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{23}
 }
 
 // StandbyStatus describes a mirror. Times that are unknown are 0.
@@ -1059,7 +1476,7 @@ type StandbyStatus struct {
 
 func (x *StandbyStatus) Reset() {
 	*x = StandbyStatus{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[16]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1071,7 +1488,7 @@ func (x *StandbyStatus) String() string {
 func (*StandbyStatus) ProtoMessage() {}
 
 func (x *StandbyStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[16]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1084,7 +1501,7 @@ func (x *StandbyStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StandbyStatus.ProtoReflect.Descriptor instead.
 func (*StandbyStatus) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{16}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *StandbyStatus) GetState() StandbyStatus_State {
@@ -1179,7 +1596,7 @@ type CompareRequest struct {
 
 func (x *CompareRequest) Reset() {
 	*x = CompareRequest{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[17]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1191,7 +1608,7 @@ func (x *CompareRequest) String() string {
 func (*CompareRequest) ProtoMessage() {}
 
 func (x *CompareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[17]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1204,7 +1621,7 @@ func (x *CompareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareRequest.ProtoReflect.Descriptor instead.
 func (*CompareRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{17}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{25}
 }
 
 // Comparison holds the results of HashKV at one revision.
@@ -1220,7 +1637,7 @@ type Comparison struct {
 
 func (x *Comparison) Reset() {
 	*x = Comparison{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[18]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1232,7 +1649,7 @@ func (x *Comparison) String() string {
 func (*Comparison) ProtoMessage() {}
 
 func (x *Comparison) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[18]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1245,7 +1662,7 @@ func (x *Comparison) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Comparison.ProtoReflect.Descriptor instead.
 func (*Comparison) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{18}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Comparison) GetTimeUnixMs() int64 {
@@ -1288,7 +1705,7 @@ type PromoteRequest struct {
 
 func (x *PromoteRequest) Reset() {
 	*x = PromoteRequest{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[19]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1300,7 +1717,7 @@ func (x *PromoteRequest) String() string {
 func (*PromoteRequest) ProtoMessage() {}
 
 func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[19]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1313,7 +1730,7 @@ func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteRequest.ProtoReflect.Descriptor instead.
 func (*PromoteRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{19}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PromoteRequest) GetBumpRevision() int64 {
@@ -1342,7 +1759,7 @@ const file_gateway_migrationpb_migration_proto_rawDesc = "" +
 	"\fBeginRequest\x124\n" +
 	"\x06source\x18\x01 \x01(\v2\x1c.pebbledash.migration.SourceR\x06source\x12\x12\n" +
 	"\x04base\x18\x02 \x01(\x03R\x04base\"\x0f\n" +
-	"\rStatusRequest\"\xd9\x02\n" +
+	"\rStatusRequest\"\xa9\x03\n" +
 	"\x0eStatusResponse\x124\n" +
 	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\x12\x0e\n" +
 	"\x02on\x18\x02 \x01(\bR\x02on\x124\n" +
@@ -1352,7 +1769,9 @@ const file_gateway_migrationpb_migration_proto_rawDesc = "" +
 	"\x11finished_revision\x18\x06 \x01(\x03R\x10finishedRevision\x12\x17\n" +
 	"\ano_room\x18\a \x01(\tR\x06noRoom\x12\x17\n" +
 	"\agap_end\x18\b \x01(\x03R\x06gapEnd\x12-\n" +
-	"\x04gaps\x18\t \x03(\v2\x19.pebbledash.migration.GapR\x04gaps\"K\n" +
+	"\x04gaps\x18\t \x03(\v2\x19.pebbledash.migration.GapR\x04gaps\x12'\n" +
+	"\x0fpurged_revision\x18\x14 \x01(\x03R\x0epurgedRevision\x12%\n" +
+	"\x0efollowed_purge\x18\x15 \x01(\x03R\rfollowedPurge\"K\n" +
 	"\x03Gap\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x03R\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\x03R\x02to\x12 \n" +
@@ -1395,7 +1814,30 @@ const file_gateway_migrationpb_migration_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\"\x0e\n" +
 	"\fAbortRequest\"E\n" +
 	"\rAbortResponse\x124\n" +
-	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\"\x16\n" +
+	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\"`\n" +
+	"\fSightRequest\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x15\n" +
+	"\x06age_ns\x18\x03 \x01(\x03R\x05ageNs\"\x0f\n" +
+	"\rSightResponse\"Y\n" +
+	"\rPurgesRequest\x12!\n" +
+	"\fafter_number\x18\x01 \x01(\x03R\vafterNumber\x12%\n" +
+	"\x0eafter_revision\x18\x02 \x01(\x03R\rafterRevision\"E\n" +
+	"\x0ePurgesResponse\x123\n" +
+	"\x06purges\x18\x01 \x03(\v2\x1b.pebbledash.migration.PurgeR\x06purges\"m\n" +
+	"\x05Purge\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\x03R\x06number\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\x120\n" +
+	"\x05spans\x18\x03 \x03(\v2\x1a.pebbledash.migration.SpanR\x05spans\"*\n" +
+	"\x04Span\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x10\n" +
+	"\x03end\x18\x02 \x01(\fR\x03end\"f\n" +
+	"\x12FollowPurgeRequest\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x121\n" +
+	"\x05purge\x18\x02 \x01(\v2\x1b.pebbledash.migration.PurgeR\x05purge\"\x15\n" +
+	"\x13FollowPurgeResponse\"\x16\n" +
 	"\x14StandbyStatusRequest\"\xf3\x04\n" +
 	"\rStandbyStatus\x12?\n" +
 	"\x05state\x18\x01 \x01(\x0e2).pebbledash.migration.StandbyStatus.StateR\x05state\x124\n" +
@@ -1433,13 +1875,16 @@ const file_gateway_migrationpb_migration_proto_rawDesc = "" +
 	"sourceHash\"N\n" +
 	"\x0ePromoteRequest\x12#\n" +
 	"\rbump_revision\x18\x01 \x01(\x03R\fbumpRevision\x12\x17\n" +
-	"\adry_run\x18\x02 \x01(\bR\x06dryRun2\xbd\x03\n" +
+	"\adry_run\x18\x02 \x01(\bR\x06dryRun2\xce\x05\n" +
 	"\tMigration\x12S\n" +
 	"\x05Begin\x12\".pebbledash.migration.BeginRequest\x1a$.pebbledash.migration.StatusResponse\"\x00\x12U\n" +
 	"\x06Status\x12#.pebbledash.migration.StatusRequest\x1a$.pebbledash.migration.StatusResponse\"\x00\x12Y\n" +
 	"\x06Mirror\x12#.pebbledash.migration.MirrorRequest\x1a$.pebbledash.migration.MirrorResponse\"\x00(\x010\x01\x12U\n" +
 	"\x06Finish\x12#.pebbledash.migration.FinishRequest\x1a$.pebbledash.migration.FinishResponse\"\x00\x12R\n" +
-	"\x05Abort\x12\".pebbledash.migration.AbortRequest\x1a#.pebbledash.migration.AbortResponse\"\x002\x93\x02\n" +
+	"\x05Abort\x12\".pebbledash.migration.AbortRequest\x1a#.pebbledash.migration.AbortResponse\"\x00\x12R\n" +
+	"\x05Sight\x12\".pebbledash.migration.SightRequest\x1a#.pebbledash.migration.SightResponse\"\x00\x12U\n" +
+	"\x06Purges\x12#.pebbledash.migration.PurgesRequest\x1a$.pebbledash.migration.PurgesResponse\"\x00\x12d\n" +
+	"\vFollowPurge\x12(.pebbledash.migration.FollowPurgeRequest\x1a).pebbledash.migration.FollowPurgeResponse\"\x002\x93\x02\n" +
 	"\aStandby\x12[\n" +
 	"\x06Status\x12*.pebbledash.migration.StandbyStatusRequest\x1a#.pebbledash.migration.StandbyStatus\"\x00\x12S\n" +
 	"\aCompare\x12$.pebbledash.migration.CompareRequest\x1a .pebbledash.migration.Comparison\"\x00\x12V\n" +
@@ -1458,7 +1903,7 @@ func file_gateway_migrationpb_migration_proto_rawDescGZIP() []byte {
 }
 
 var file_gateway_migrationpb_migration_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_gateway_migrationpb_migration_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_gateway_migrationpb_migration_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_gateway_migrationpb_migration_proto_goTypes = []any{
 	(StandbyStatus_State)(0),            // 0: pebbledash.migration.StandbyStatus.State
 	(*Source)(nil),                      // 1: pebbledash.migration.Source
@@ -1476,49 +1921,66 @@ var file_gateway_migrationpb_migration_proto_goTypes = []any{
 	(*FinishResponse)(nil),              // 13: pebbledash.migration.FinishResponse
 	(*AbortRequest)(nil),                // 14: pebbledash.migration.AbortRequest
 	(*AbortResponse)(nil),               // 15: pebbledash.migration.AbortResponse
-	(*StandbyStatusRequest)(nil),        // 16: pebbledash.migration.StandbyStatusRequest
-	(*StandbyStatus)(nil),               // 17: pebbledash.migration.StandbyStatus
-	(*CompareRequest)(nil),              // 18: pebbledash.migration.CompareRequest
-	(*Comparison)(nil),                  // 19: pebbledash.migration.Comparison
-	(*PromoteRequest)(nil),              // 20: pebbledash.migration.PromoteRequest
-	(*etcdserverpb.ResponseHeader)(nil), // 21: etcdserverpb.ResponseHeader
+	(*SightRequest)(nil),                // 16: pebbledash.migration.SightRequest
+	(*SightResponse)(nil),               // 17: pebbledash.migration.SightResponse
+	(*PurgesRequest)(nil),               // 18: pebbledash.migration.PurgesRequest
+	(*PurgesResponse)(nil),              // 19: pebbledash.migration.PurgesResponse
+	(*Purge)(nil),                       // 20: pebbledash.migration.Purge
+	(*Span)(nil),                        // 21: pebbledash.migration.Span
+	(*FollowPurgeRequest)(nil),          // 22: pebbledash.migration.FollowPurgeRequest
+	(*FollowPurgeResponse)(nil),         // 23: pebbledash.migration.FollowPurgeResponse
+	(*StandbyStatusRequest)(nil),        // 24: pebbledash.migration.StandbyStatusRequest
+	(*StandbyStatus)(nil),               // 25: pebbledash.migration.StandbyStatus
+	(*CompareRequest)(nil),              // 26: pebbledash.migration.CompareRequest
+	(*Comparison)(nil),                  // 27: pebbledash.migration.Comparison
+	(*PromoteRequest)(nil),              // 28: pebbledash.migration.PromoteRequest
+	(*etcdserverpb.ResponseHeader)(nil), // 29: etcdserverpb.ResponseHeader
 }
 var file_gateway_migrationpb_migration_proto_depIdxs = []int32{
 	1,  // 0: pebbledash.migration.BeginRequest.source:type_name -> pebbledash.migration.Source
-	21, // 1: pebbledash.migration.StatusResponse.header:type_name -> etcdserverpb.ResponseHeader
+	29, // 1: pebbledash.migration.StatusResponse.header:type_name -> etcdserverpb.ResponseHeader
 	1,  // 2: pebbledash.migration.StatusResponse.source:type_name -> pebbledash.migration.Source
 	5,  // 3: pebbledash.migration.StatusResponse.gaps:type_name -> pebbledash.migration.Gap
 	7,  // 4: pebbledash.migration.MirrorRequest.grants:type_name -> pebbledash.migration.Lease
 	8,  // 5: pebbledash.migration.MirrorRequest.revisions:type_name -> pebbledash.migration.Revision
 	9,  // 6: pebbledash.migration.Revision.changes:type_name -> pebbledash.migration.Change
 	12, // 7: pebbledash.migration.FinishRequest.users:type_name -> pebbledash.migration.Row
-	21, // 8: pebbledash.migration.FinishResponse.header:type_name -> etcdserverpb.ResponseHeader
-	21, // 9: pebbledash.migration.AbortResponse.header:type_name -> etcdserverpb.ResponseHeader
-	0,  // 10: pebbledash.migration.StandbyStatus.state:type_name -> pebbledash.migration.StandbyStatus.State
-	1,  // 11: pebbledash.migration.StandbyStatus.source:type_name -> pebbledash.migration.Source
-	5,  // 12: pebbledash.migration.StandbyStatus.gaps:type_name -> pebbledash.migration.Gap
-	19, // 13: pebbledash.migration.StandbyStatus.comparison:type_name -> pebbledash.migration.Comparison
-	2,  // 14: pebbledash.migration.Migration.Begin:input_type -> pebbledash.migration.BeginRequest
-	3,  // 15: pebbledash.migration.Migration.Status:input_type -> pebbledash.migration.StatusRequest
-	6,  // 16: pebbledash.migration.Migration.Mirror:input_type -> pebbledash.migration.MirrorRequest
-	11, // 17: pebbledash.migration.Migration.Finish:input_type -> pebbledash.migration.FinishRequest
-	14, // 18: pebbledash.migration.Migration.Abort:input_type -> pebbledash.migration.AbortRequest
-	16, // 19: pebbledash.migration.Standby.Status:input_type -> pebbledash.migration.StandbyStatusRequest
-	18, // 20: pebbledash.migration.Standby.Compare:input_type -> pebbledash.migration.CompareRequest
-	20, // 21: pebbledash.migration.Standby.Promote:input_type -> pebbledash.migration.PromoteRequest
-	4,  // 22: pebbledash.migration.Migration.Begin:output_type -> pebbledash.migration.StatusResponse
-	4,  // 23: pebbledash.migration.Migration.Status:output_type -> pebbledash.migration.StatusResponse
-	10, // 24: pebbledash.migration.Migration.Mirror:output_type -> pebbledash.migration.MirrorResponse
-	13, // 25: pebbledash.migration.Migration.Finish:output_type -> pebbledash.migration.FinishResponse
-	15, // 26: pebbledash.migration.Migration.Abort:output_type -> pebbledash.migration.AbortResponse
-	17, // 27: pebbledash.migration.Standby.Status:output_type -> pebbledash.migration.StandbyStatus
-	19, // 28: pebbledash.migration.Standby.Compare:output_type -> pebbledash.migration.Comparison
-	17, // 29: pebbledash.migration.Standby.Promote:output_type -> pebbledash.migration.StandbyStatus
-	22, // [22:30] is the sub-list for method output_type
-	14, // [14:22] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	29, // 8: pebbledash.migration.FinishResponse.header:type_name -> etcdserverpb.ResponseHeader
+	29, // 9: pebbledash.migration.AbortResponse.header:type_name -> etcdserverpb.ResponseHeader
+	20, // 10: pebbledash.migration.PurgesResponse.purges:type_name -> pebbledash.migration.Purge
+	21, // 11: pebbledash.migration.Purge.spans:type_name -> pebbledash.migration.Span
+	20, // 12: pebbledash.migration.FollowPurgeRequest.purge:type_name -> pebbledash.migration.Purge
+	0,  // 13: pebbledash.migration.StandbyStatus.state:type_name -> pebbledash.migration.StandbyStatus.State
+	1,  // 14: pebbledash.migration.StandbyStatus.source:type_name -> pebbledash.migration.Source
+	5,  // 15: pebbledash.migration.StandbyStatus.gaps:type_name -> pebbledash.migration.Gap
+	27, // 16: pebbledash.migration.StandbyStatus.comparison:type_name -> pebbledash.migration.Comparison
+	2,  // 17: pebbledash.migration.Migration.Begin:input_type -> pebbledash.migration.BeginRequest
+	3,  // 18: pebbledash.migration.Migration.Status:input_type -> pebbledash.migration.StatusRequest
+	6,  // 19: pebbledash.migration.Migration.Mirror:input_type -> pebbledash.migration.MirrorRequest
+	11, // 20: pebbledash.migration.Migration.Finish:input_type -> pebbledash.migration.FinishRequest
+	14, // 21: pebbledash.migration.Migration.Abort:input_type -> pebbledash.migration.AbortRequest
+	16, // 22: pebbledash.migration.Migration.Sight:input_type -> pebbledash.migration.SightRequest
+	18, // 23: pebbledash.migration.Migration.Purges:input_type -> pebbledash.migration.PurgesRequest
+	22, // 24: pebbledash.migration.Migration.FollowPurge:input_type -> pebbledash.migration.FollowPurgeRequest
+	24, // 25: pebbledash.migration.Standby.Status:input_type -> pebbledash.migration.StandbyStatusRequest
+	26, // 26: pebbledash.migration.Standby.Compare:input_type -> pebbledash.migration.CompareRequest
+	28, // 27: pebbledash.migration.Standby.Promote:input_type -> pebbledash.migration.PromoteRequest
+	4,  // 28: pebbledash.migration.Migration.Begin:output_type -> pebbledash.migration.StatusResponse
+	4,  // 29: pebbledash.migration.Migration.Status:output_type -> pebbledash.migration.StatusResponse
+	10, // 30: pebbledash.migration.Migration.Mirror:output_type -> pebbledash.migration.MirrorResponse
+	13, // 31: pebbledash.migration.Migration.Finish:output_type -> pebbledash.migration.FinishResponse
+	15, // 32: pebbledash.migration.Migration.Abort:output_type -> pebbledash.migration.AbortResponse
+	17, // 33: pebbledash.migration.Migration.Sight:output_type -> pebbledash.migration.SightResponse
+	19, // 34: pebbledash.migration.Migration.Purges:output_type -> pebbledash.migration.PurgesResponse
+	23, // 35: pebbledash.migration.Migration.FollowPurge:output_type -> pebbledash.migration.FollowPurgeResponse
+	25, // 36: pebbledash.migration.Standby.Status:output_type -> pebbledash.migration.StandbyStatus
+	27, // 37: pebbledash.migration.Standby.Compare:output_type -> pebbledash.migration.Comparison
+	25, // 38: pebbledash.migration.Standby.Promote:output_type -> pebbledash.migration.StandbyStatus
+	28, // [28:39] is the sub-list for method output_type
+	17, // [17:28] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_gateway_migrationpb_migration_proto_init() }
@@ -1532,7 +1994,7 @@ func file_gateway_migrationpb_migration_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_gateway_migrationpb_migration_proto_rawDesc), len(file_gateway_migrationpb_migration_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   20,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

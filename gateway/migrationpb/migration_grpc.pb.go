@@ -19,11 +19,14 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Migration_Begin_FullMethodName  = "/pebbledash.migration.Migration/Begin"
-	Migration_Status_FullMethodName = "/pebbledash.migration.Migration/Status"
-	Migration_Mirror_FullMethodName = "/pebbledash.migration.Migration/Mirror"
-	Migration_Finish_FullMethodName = "/pebbledash.migration.Migration/Finish"
-	Migration_Abort_FullMethodName  = "/pebbledash.migration.Migration/Abort"
+	Migration_Begin_FullMethodName       = "/pebbledash.migration.Migration/Begin"
+	Migration_Status_FullMethodName      = "/pebbledash.migration.Migration/Status"
+	Migration_Mirror_FullMethodName      = "/pebbledash.migration.Migration/Mirror"
+	Migration_Finish_FullMethodName      = "/pebbledash.migration.Migration/Finish"
+	Migration_Abort_FullMethodName       = "/pebbledash.migration.Migration/Abort"
+	Migration_Sight_FullMethodName       = "/pebbledash.migration.Migration/Sight"
+	Migration_Purges_FullMethodName      = "/pebbledash.migration.Migration/Purges"
+	Migration_FollowPurge_FullMethodName = "/pebbledash.migration.Migration/FollowPurge"
 )
 
 // MigrationClient is the client API for Migration service.
@@ -44,6 +47,13 @@ type MigrationClient interface {
 	Finish(ctx context.Context, in *FinishRequest, opts ...grpc.CallOption) (*FinishResponse, error)
 	// Abort cancels a migration. The mirrored data stays.
 	Abort(ctx context.Context, in *AbortRequest, opts ...grpc.CallOption) (*AbortResponse, error)
+	// Sight tells which revision the source had a moment ago. The cluster's history and backups refuse the times that no
+	// sighting covers.
+	Sight(ctx context.Context, in *SightRequest, opts ...grpc.CallOption) (*SightResponse, error)
+	// Purges lists the cluster's purges. A migration calls it at its source.
+	Purges(ctx context.Context, in *PurgesRequest, opts ...grpc.CallOption) (*PurgesResponse, error)
+	// FollowPurge repeats a purge of the source, unless it was repeated before. The cluster must have reached its revision.
+	FollowPurge(ctx context.Context, in *FollowPurgeRequest, opts ...grpc.CallOption) (*FollowPurgeResponse, error)
 }
 
 type migrationClient struct {
@@ -107,6 +117,36 @@ func (c *migrationClient) Abort(ctx context.Context, in *AbortRequest, opts ...g
 	return out, nil
 }
 
+func (c *migrationClient) Sight(ctx context.Context, in *SightRequest, opts ...grpc.CallOption) (*SightResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SightResponse)
+	err := c.cc.Invoke(ctx, Migration_Sight_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *migrationClient) Purges(ctx context.Context, in *PurgesRequest, opts ...grpc.CallOption) (*PurgesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PurgesResponse)
+	err := c.cc.Invoke(ctx, Migration_Purges_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *migrationClient) FollowPurge(ctx context.Context, in *FollowPurgeRequest, opts ...grpc.CallOption) (*FollowPurgeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FollowPurgeResponse)
+	err := c.cc.Invoke(ctx, Migration_FollowPurge_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // MigrationServer is the server API for Migration service.
 // All implementations must embed UnimplementedMigrationServer
 // for forward compatibility.
@@ -125,6 +165,13 @@ type MigrationServer interface {
 	Finish(context.Context, *FinishRequest) (*FinishResponse, error)
 	// Abort cancels a migration. The mirrored data stays.
 	Abort(context.Context, *AbortRequest) (*AbortResponse, error)
+	// Sight tells which revision the source had a moment ago. The cluster's history and backups refuse the times that no
+	// sighting covers.
+	Sight(context.Context, *SightRequest) (*SightResponse, error)
+	// Purges lists the cluster's purges. A migration calls it at its source.
+	Purges(context.Context, *PurgesRequest) (*PurgesResponse, error)
+	// FollowPurge repeats a purge of the source, unless it was repeated before. The cluster must have reached its revision.
+	FollowPurge(context.Context, *FollowPurgeRequest) (*FollowPurgeResponse, error)
 	mustEmbedUnimplementedMigrationServer()
 }
 
@@ -149,6 +196,15 @@ func (UnimplementedMigrationServer) Finish(context.Context, *FinishRequest) (*Fi
 }
 func (UnimplementedMigrationServer) Abort(context.Context, *AbortRequest) (*AbortResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Abort not implemented")
+}
+func (UnimplementedMigrationServer) Sight(context.Context, *SightRequest) (*SightResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Sight not implemented")
+}
+func (UnimplementedMigrationServer) Purges(context.Context, *PurgesRequest) (*PurgesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Purges not implemented")
+}
+func (UnimplementedMigrationServer) FollowPurge(context.Context, *FollowPurgeRequest) (*FollowPurgeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method FollowPurge not implemented")
 }
 func (UnimplementedMigrationServer) mustEmbedUnimplementedMigrationServer() {}
 func (UnimplementedMigrationServer) testEmbeddedByValue()                   {}
@@ -250,6 +306,60 @@ func _Migration_Abort_Handler(srv interface{}, ctx context.Context, dec func(int
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Migration_Sight_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SightRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MigrationServer).Sight(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Migration_Sight_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MigrationServer).Sight(ctx, req.(*SightRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Migration_Purges_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PurgesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MigrationServer).Purges(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Migration_Purges_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MigrationServer).Purges(ctx, req.(*PurgesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Migration_FollowPurge_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FollowPurgeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MigrationServer).FollowPurge(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Migration_FollowPurge_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MigrationServer).FollowPurge(ctx, req.(*FollowPurgeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Migration_ServiceDesc is the grpc.ServiceDesc for Migration service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -272,6 +382,18 @@ var Migration_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Abort",
 			Handler:    _Migration_Abort_Handler,
+		},
+		{
+			MethodName: "Sight",
+			Handler:    _Migration_Sight_Handler,
+		},
+		{
+			MethodName: "Purges",
+			Handler:    _Migration_Purges_Handler,
+		},
+		{
+			MethodName: "FollowPurge",
+			Handler:    _Migration_FollowPurge_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

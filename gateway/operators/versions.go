@@ -119,7 +119,8 @@ func asStatus(err error) *apierrors.StatusError {
 	switch {
 	case errors.As(err, &apiStatus):
 		return &apierrors.StatusError{ErrStatus: apiStatus.Status()} // k8s.io/apiserver does not unwrap errors.
-	case errors.Is(err, member.ErrNoTimestamps), errors.Is(err, member.ErrFromAfterTo), errors.Is(err, mvcc.ErrFutureRevision):
+	case errors.Is(err, member.ErrNoTimestamps), errors.Is(err, member.ErrFromAfterTo), errors.Is(err, mvcc.ErrFutureRevision),
+		errors.As(err, new(mvcc.UnseenError)):
 		return apierrors.NewBadRequest(err.Error())
 	case errors.Is(err, rpctypes.ErrGRPCCorrupt):
 		refusal := apierrors.NewServiceUnavailable("this member's data may be corrupt (alarm CORRUPT)")

@@ -41,7 +41,7 @@ spec:
         timeoutSeconds: 15
         failureThreshold: 8
       readinessProbe:
-        httpGet: {host: 127.0.0.1, path: /readyz, port: probe-port}
+        httpGet: {host: 127.0.0.1, path: "/readyz?exclude=mirror_in_step", port: probe-port}
         periodSeconds: 5
         timeoutSeconds: 15
       resources:

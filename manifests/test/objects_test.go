@@ -148,7 +148,7 @@ func checkPod(t *testing.T, pod podInfo) error {
 		if ports[probe.HTTPGet.Port.StrVal] == 0 {
 			return fmt.Errorf("a probe uses the unknown port %v", probe.HTTPGet.Port)
 		}
-		if !slices.Contains([]string{"/livez", "/readyz"}, probe.HTTPGet.Path) {
+		if !slices.Contains([]string{"/livez", "/readyz", "/readyz?exclude=mirror_in_step"}, probe.HTTPGet.Path) {
 			return fmt.Errorf("a probe uses the unknown path %s", probe.HTTPGet.Path)
 		}
 	}

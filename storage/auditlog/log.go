@@ -32,6 +32,8 @@ type Config struct {
 	OutboxRetention time.Duration
 	// MaxBytes limits the size on disk. The oldest requests are deleted first.
 	MaxBytes int64
+	// IsFrozen keeps all events, whatever their age and size.
+	IsFrozen bool
 	// Peers returns the IDs of the connected members. Fetch calls [Log.Outbox] on one of these members.
 	Peers   func() []uint64
 	Fetch   func(ctx context.Context, member uint64, cursor []byte) ([]byte, error)

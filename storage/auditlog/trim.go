@@ -36,6 +36,9 @@ func (l *Log) tryTrim(ctx context.Context) {
 // trim deletes expired requests. If the log then exceeds Config.MaxBytes, trim deletes the oldest requests until the
 // log fits.
 func (l *Log) trim(ctx context.Context) error {
+	if l.cfg.IsFrozen {
+		return nil
+	}
 	l.trimMu.Lock()
 	defer l.trimMu.Unlock()
 	l.bytesSinceTrim.Store(0)

@@ -53,6 +53,8 @@ type ChangesHead struct {
 	To    Mark `json:"to"`
 	// Time is a time at which To.Revision was the member's current revision. It comes from the member's clock.
 	Time time.Time `json:"time"`
+	// Lag is set by a mirror. Time is then when it was last in step.
+	Lag Lag `json:"lag,omitzero"`
 	// Compacted is the member's compacted revision at Time.
 	Compacted int64 `json:"compacted"`
 	// Gap is set if some changes are missing, because they were compacted before they were backed up. Such a change set

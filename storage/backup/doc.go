@@ -37,6 +37,7 @@
 //	changes.go         the format of change sets, and their writer
 //	changes_reader.go  the reader of change sets
 //	segment.go         naming, listing, adding and reading segments; a line's name and newest revision (Tip)
+//	lag.go             Lag: the times that the backups of a mirror cannot tell
 //	mark.go            Mark, which identifies a revision even if another line reuses its number
 //
 //	catalog.go         Catalog, Span, Hole and Point: what a repository can restore

@@ -69,6 +69,8 @@ type Manifest struct {
 	MemberTime time.Time `json:"member_time,omitzero"`
 	// Unconfirmed is true if the backup's data may be stale, for example because the member had no quorum.
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
+	// Lag is set for a backup of a mirror. MemberTime is then when it was last in step.
+	Lag Lag `json:"lag,omitzero"`
 	// Hash is the member's HashKV at Revision, or nil.
 	Hash *Hash `json:"hash,omitempty"`
 	// SteadyTime is the timestamp from which retention rules compute the backup's age. It advances by a limited amount

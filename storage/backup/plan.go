@@ -188,8 +188,11 @@ func (c *Catalog) At(ctx context.Context, lineName string, target Point) (*Plan,
 func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) {
 	span, i := l.locate(at)
 	from := span.steps[i]
-	if at.Revision != 0 || from.Time.Equal(at.Time) || span.steps[i+1].Revision == from.Revision {
-		return span.plan(l, i, cmp.Or(at.Revision, from.Revision)), nil
+	if at.Revision != 0 {
+		return span.plan(l, i, at.Revision), nil
+	}
+	if from.Time.Equal(at.Time) || span.steps[i+1].Revision == from.Revision {
+		return c.planSeen(ctx, l, span, i, from.Revision, at.Time, nil)
 	}
 	// Each segment that contains the next revision knows the times of the revisions up to the next step.
 	d := c.newDetour(l)
@@ -199,7 +202,8 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 		}
 		changes, err := c.repository.scanSegment(ctx, *s.segment)
 		if err == nil {
-			return span.plan(l, i, revisionAt(changes.Moments, from.Revision, span.steps[i+1].Revision, at.Time)), nil
+			rev := revisionAt(changes.Moments, from.Revision, span.steps[i+1].Revision, at.Time)
+			return c.planSeen(ctx, l, span, i, rev, at.Time, changes.Head.Lag.Absences)
 		}
 		if !c.repository.isObjectFault(ctx, err) {
 			return nil, err

@@ -72,8 +72,8 @@
 //     it twice.
 //  4. Writing, trimming or joining tables can delay a scrub. This also delays a physical Compact request, which waits for
 //     the scrub. Reads and writes of etcd clients do not wait for the history.
-//  5. A version is deleted only by a limit, or to keep the member running. A missing flag, a stop and a jump of the
-//     clock delete nothing.
+//  5. A version is deleted only by a limit, or to keep the member running. A missing flag, a stop, a pause and a jump
+//     of the clock delete nothing.
 //
 // A Store may be used concurrently. Each group has its own [mvcc.Keeper], which only that group's scrubs may use.
 // Several groups may scrub at once.

@@ -22,7 +22,7 @@ const (
 	clockNoteInterval = 5 * time.Minute
 )
 
-// A skip is a period that the member has not seen: it was stopped, or its clock jumped forward.
+// A skip is a period that the member has not seen: it was stopped or paused, or its clock jumped forward.
 type skip struct {
 	End    time.Time     `json:"end"`
 	Length time.Duration `json:"nanoseconds"`
@@ -70,15 +70,28 @@ func (s seenTime) advance(now time.Time, elapsed time.Duration) seenTime {
 // watchedClock detects the jumps of a clock.
 type watchedClock struct {
 	clock clock.Clock
-	mu    sync.Mutex // guards last. No other lock is taken while it is held
-	last  seenTime
+	// isPaused is Config.IsPaused.
+	isPaused func() bool
+
+	mu   sync.Mutex // guards the fields below. No other lock is taken while it is held
+	last seenTime
+	// wasPaused is set if the last reading fell into a pause.
+	wasPaused bool
 }
 
+// read returns the time. During a pause the clock stands still, and afterwards the pause is a skip.
 func (c *watchedClock) read() seenTime {
+	isPaused := c.isPaused != nil && c.isPaused()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	now := c.clock.Now()
-	c.last = c.last.advance(now, c.clock.Since(c.last.Now))
+	switch now := c.clock.Now(); {
+	case isPaused:
+	case c.wasPaused:
+		c.last = c.last.advance(now, 0)
+	default:
+		c.last = c.last.advance(now, c.clock.Since(c.last.Now))
+	}
+	c.wasPaused = isPaused
 	return c.last
 }
 

@@ -36,6 +36,10 @@ type Config struct {
 	InheritsRetention bool
 	// InheritsMaxBytes is like InheritsRetention, for the size limits.
 	InheritsMaxBytes bool
+	// IsFrozen makes the history keep all that it has. Only a purge changes it.
+	IsFrozen bool
+	// IsPaused reports whether the member is a copy that has lost its source. That time counts towards no retention. It may be nil.
+	IsPaused func() bool
 	// hasUnknownLimits is set if Inherit could not find the limits. Its substitutes are not recorded.
 	hasUnknownLimits bool
 
@@ -149,13 +153,16 @@ const (
 func Open(cfg Config) (*Store, error) {
 	cfg.setDefaults()
 	st, err := openOrReplace(cfg)
-	if err == nil {
+	if err != nil {
+		return nil, err
+	}
+	st.loadClock()
+	if !cfg.IsFrozen {
 		st.saveLimits()
-		st.loadClock()
 		st.saveClock()
 		st.maybeReserve()
 	}
-	return st, err
+	return st, nil
 }
 
 func openOrReplace(cfg Config) (*Store, error) {
@@ -181,7 +188,7 @@ func newStore(cfg Config) *Store {
 	return &Store{
 		cfg: cfg, classes: newClasses(cmp.Or(cfg.Planes, route.NewPlanes(cfg.Prefix)), cfg.Limits, cfg.Resources),
 		startTimes: map[string]time.Time{}, planeStartTimes: map[string]time.Time{}, slotSizes: map[slot]*slotSizes{},
-		clock:         watchedClock{clock: cfg.Clock, last: seenTime{Now: cfg.Clock.Now()}},
+		clock:         watchedClock{clock: cfg.Clock, isPaused: cfg.IsPaused, last: seenTime{Now: cfg.Clock.Now()}},
 		manyNewTables: make(chan struct{}, 1), trimMu: newDiskLock(), writeMu: newDiskLock(),
 		breaker: engine.NewBreaker(func(err error) error {
 			cfg.Logger.Error("the history has failed; the member runs without a history until the next restart", "error", err)
@@ -215,8 +222,10 @@ func open(cfg Config) (*Store, error) {
 		if err := st.load(); err != nil {
 			return err
 		}
-		if err := st.updateStartTimes(); err != nil {
-			return err
+		if !cfg.IsFrozen {
+			if err := st.updateStartTimes(); err != nil {
+				return err
+			}
 		}
 		return cfg.FS.MkdirAll(st.incomingDir(), 0o700)
 	})

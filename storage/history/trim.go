@@ -17,6 +17,9 @@ const retentionMargin = time.Minute
 
 // Trim deletes expired versions. If a size limit is exceeded, it also deletes unexpired versions, oldest first.
 func (st *Store) Trim(ctx context.Context) error {
+	if st.cfg.IsFrozen {
+		return nil
+	}
 	st.trimMu.Lock()
 	defer st.trimMu.Unlock()
 	if st.cfg.Clock.Now().Round(0).Sub(st.clockSavedAt).Abs() >= clockNoteInterval {
@@ -241,6 +244,9 @@ const trimInterval = time.Minute
 
 // Run deletes expired versions, joins small tables and calls Rescue, until ctx is done.
 func (st *Store) Run(ctx context.Context) {
+	if st.cfg.IsFrozen {
+		return
+	}
 	ticker := st.cfg.Clock.NewTicker(trimInterval)
 	defer ticker.Stop()
 	var rescuer sync.WaitGroup

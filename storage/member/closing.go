@@ -58,6 +58,7 @@ func (m *Member) Close() error {
 	var err error
 	m.closeOnce.Do(func() {
 		err = m.awaitClosed(engine.StartTask(func() error {
+			m.saveSighting()
 			m.handover.BeforeStop()
 			m.env.Stop()
 			return m.close()

@@ -67,6 +67,7 @@
 //	cluster.go  members, leaders, format levels and token keys
 //	compact.go  CompactWait and Defragment
 //	history.go  the history, purges and the audit log
+//	sightings.go the times that a migration has seen
 //	backup.go   checkpoints, change sets and snapshot files
 //	health.go   health checks and checksums
 //	report.go   fetches another member's health report

@@ -95,6 +95,9 @@ type HistoryConfig retention.HistoryConfig
 // PastVersion is [retention.PastVersion].
 type PastVersion = retention.PastVersion
 
+// RecordedPurge is [retention.RecordedPurge].
+type RecordedPurge = retention.RecordedPurge
+
 // PurgeProgress is [retention.PurgeProgress].
 type PurgeProgress = retention.PurgeProgress
 
@@ -145,24 +148,25 @@ var (
 
 // The errors of backups, membership changes, writes and the history.
 var (
-	ErrDiverged         = export.ErrDiverged
-	ErrIncompleteCopy   = export.ErrIncompleteCopy
-	ErrTooManyBackups   = export.ErrTooManyBackups
-	ErrUnwritable       = statedb.ErrUnwritable
-	ErrCorruptAlarm     = peerapi.ErrCorruptAlarm
-	ErrLearnerNotReady  = peerapi.ErrLearnerNotReady
-	ErrMemberExists     = peerapi.ErrMemberExists
-	ErrMemberNotFound   = peerapi.ErrMemberNotFound
-	ErrNotEnoughStarted = peerapi.ErrNotEnoughStarted
-	ErrNotLearner       = peerapi.ErrNotLearner
-	ErrPeerURLExists    = peerapi.ErrPeerURLExists
-	ErrRemoved          = peerapi.ErrRemoved
-	ErrTooManyLearners  = peerapi.ErrTooManyLearners
-	ErrUnhealthy        = peerapi.ErrUnhealthy
-	ErrFromAfterTo      = retention.ErrFromAfterTo
-	ErrNoTimestamps     = retention.ErrNoTimestamps
-	ErrTooManyPurges    = retention.ErrTooManyPurges
-	ErrVersionsDropped  = retention.ErrVersionsDropped
+	ErrDiverged          = export.ErrDiverged
+	ErrIncompleteCopy    = export.ErrIncompleteCopy
+	ErrTooManyBackups    = export.ErrTooManyBackups
+	ErrUnwritable        = statedb.ErrUnwritable
+	ErrCorruptAlarm      = peerapi.ErrCorruptAlarm
+	ErrLearnerNotReady   = peerapi.ErrLearnerNotReady
+	ErrMemberExists      = peerapi.ErrMemberExists
+	ErrMemberNotFound    = peerapi.ErrMemberNotFound
+	ErrNotEnoughStarted  = peerapi.ErrNotEnoughStarted
+	ErrNotLearner        = peerapi.ErrNotLearner
+	ErrPeerURLExists     = peerapi.ErrPeerURLExists
+	ErrRemoved           = peerapi.ErrRemoved
+	ErrTooManyLearners   = peerapi.ErrTooManyLearners
+	ErrUnhealthy         = peerapi.ErrUnhealthy
+	ErrFromAfterTo       = retention.ErrFromAfterTo
+	ErrNoTimestamps      = retention.ErrNoTimestamps
+	ErrPurgeWhileCopying = retention.ErrPurgeWhileCopying
+	ErrTooManyPurges     = retention.ErrTooManyPurges
+	ErrVersionsDropped   = retention.ErrVersionsDropped
 )
 
 // WriteSnapshot calls [export.WriteSnapshot].

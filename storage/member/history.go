@@ -62,6 +62,14 @@ func (m *Member) Purge(ctx context.Context, spans []mvcc.Span, checked evaluate.
 	return m.purger.Purge(ctx, spans, checked)
 }
 
+// Purges calls [retention.Purger.Purges].
+func (m *Member) Purges(after int64) ([]RecordedPurge, error) { return m.purger.Purges(after) }
+
+// FollowPurge calls [retention.Purger.FollowPurge].
+func (m *Member) FollowPurge(ctx context.Context, of RecordedPurge) error {
+	return m.purger.FollowPurge(ctx, of)
+}
+
 // CheckPurge calls [retention.Purger.CheckPurge].
 func (m *Member) CheckPurge(ctx context.Context) ([]PurgeProgress, error) {
 	return m.purger.CheckPurge(ctx)

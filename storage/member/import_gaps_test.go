@@ -38,6 +38,7 @@ func testHistoryGaps(t *testing.T) {
 	c := newCluster(t, 1, withHistory)
 	n := c.nodes[0]
 	recordMigration(t, n.Member, "{}")
+	require.NoError(t, n.Sight(t.Context(), mvcc.FirstRevision, 0))
 	importUpTo(t, n.Member, 20)
 	for _, tc := range []struct{ name, row, want string }{
 		{"no gap", `{"base":3}`, "3 [] 3"},

@@ -72,6 +72,7 @@ type Member struct {
 	scrubber    *compaction.Scrubber
 	tombstones  *compaction.TombstoneWriter
 	truncator   *replication.Truncator
+	sightings   *records.Sightings
 	history     *retention.History
 	purger      *retention.Purger
 	backups     *export.Backups

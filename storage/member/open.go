@@ -245,6 +245,7 @@ func (m *Member) startWorkers() {
 	m.env.Run(m.purger.Loop)
 	m.env.Go(func() { m.state.FitCache(m.env.StopCtx(), m.replicas.Bytes) })
 	m.env.Run(m.history.Run)
+	m.env.Run(m.sightings.Loop)
 	m.env.Run(m.tombstones.Loop)
 	m.env.Run(m.truncator.Loop)
 	m.env.Run(m.leaseKeeper.Expire)

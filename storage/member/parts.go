@@ -1,6 +1,7 @@
 package member
 
 import (
+	"context"
 	"sync/atomic"
 	"time"
 
@@ -156,9 +157,13 @@ func (m *Member) buildMaintenanceParts(journal *mvcc.HashJournal) {
 		SnapshotCount: m.cfg.SnapshotCount, CatchUpEntries: m.cfg.CatchUpEntries, HeldLogBytes: m.cfg.HeldLogBytes,
 	})
 	m.tombstones = compaction.NewTombstoneWriter(m.env, m.replicas)
+	m.sightings = records.NewSightings(m.env, m.records, records.SightingsConfig{
+		Newest:  func(ctx context.Context) (mvcc.Moment, error) { return m.history.Newest(ctx) },
+		IsAlone: func() bool { return len(m.roster.List()) == 1 }, WriteRecords: m.writes.writeRecords,
+	})
 	m.history = retention.Open(m.env, m.dir, m.state, m.replicas, m.records, m.network, retention.Config{
 		Retention: (*retention.HistoryConfig)(m.cfg.History), Planes: m.cfg.Planes,
-		Members: m.roster.List, ReadRevision: m.reads.revision,
+		Members: m.roster.List, ReadRevision: m.reads.revision, Sightings: m.sightings,
 	})
 	m.scrubber = compaction.NewScrubber(m.compactions, compaction.ScrubberConfig{
 		Journal: journal, OnStep: m.history.EnforceSizeLimit, TimesHorizon: m.history.TimesHorizon,
@@ -175,7 +180,7 @@ func (m *Member) buildMaintenanceParts(journal *mvcc.HashJournal) {
 	})
 	m.backups = export.NewBackups(m.env, m.dir, m.state, m.replicas, m.leases, m.network, export.Config{
 		ReadIndex: m.reads.readIndex, ClosedRevision: m.reads.closedRevision, IsRemoved: m.roster.IsRemoved,
-		MigrationFloor: m.records.MigrationFloor,
+		MigrationFloor: m.records.MigrationFloor, Sightings: m.sightings,
 	})
 }
 

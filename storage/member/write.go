@@ -50,6 +50,9 @@ type writePath struct {
 // checkedVersion is the version of the auth data that the caller used to check permissions. Do fails with
 // [evaluate.ErrRecordsChanged] if that version is outdated when the sequencer evaluates the request.
 func (m *Member) Do(ctx context.Context, op evaluate.Op, checkedVersion evaluate.TableVersion) (evaluate.Result, error) {
+	if changes, ok := op.(*evaluate.Import); ok && len(changes.Revisions) > 0 {
+		return m.doImport(ctx, changes, checkedVersion)
+	}
 	return m.writes.do(ctx, op, checkedVersion)
 }
 
@@ -204,6 +207,11 @@ func compactionRevision(op evaluate.Op) int64 {
 func (m *Member) WriteRecords(
 	ctx context.Context, name string, version int64, writes []mvcc.RecordWrite,
 ) (now int64, err error) {
+	if endsMigration(name, writes) {
+		if err := m.sightings.End(ctx); err != nil {
+			return 0, err
+		}
+	}
 	return m.writes.writeRecords(ctx, name, version, writes)
 }
 

@@ -24,6 +24,7 @@
 //	lease.go            leases, and the keys and groups that use them
 //	records.go          tables of cluster data, such as users and alarms
 //	times.go            the times at which revisions were made
+//	absences.go         the periods in which a copy's timestamps are not those times
 //	bulk.go             bulk deletes: their rows, and how reads hide their keys
 //	bulk_count.go       counting and recounting of the keys that a bulk delete selects
 //	bulk_tombstones.go  deferred writing of a bulk delete's tombstones

@@ -135,6 +135,9 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 			return err
 		}
 		defer func() { err = errors.Join(err, mirror.Close()) }()
+		if mirror.IsFrozen() {
+			cfg.FreezeHistory(logger)
+		}
 	}
 	if err := r.discover(ctx, cfg, logger); err != nil {
 		return ignoreIfCanceled(ctx, logger, err)

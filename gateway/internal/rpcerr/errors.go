@@ -128,6 +128,9 @@ func ToGRPC(err error) error {
 			return translations[i].grpc
 		}
 	}
+	if unseen, ok := errors.AsType[mvcc.UnseenError](err); ok {
+		return status.Error(codes.FailedPrecondition, "pebbledash: "+unseen.Error())
+	}
 	if engine.IsDamage(err) {
 		return errDamaged
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/internal/leasing"
 	"github.com/pebbledash/pebbledash/storage/internal/link"
 	"github.com/pebbledash/pebbledash/storage/internal/node"
+	"github.com/pebbledash/pebbledash/storage/internal/records"
 	"github.com/pebbledash/pebbledash/storage/internal/replica"
 	"github.com/pebbledash/pebbledash/storage/internal/statedb"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -37,6 +38,8 @@ type Config struct {
 	// MigrationFloor returns the revision below which a running migration may lack changes, or 0. The databases are open
 	// during the call.
 	MigrationFloor func() (int64, error)
+	// Sightings knows the times that a migration has seen.
+	Sightings *records.Sightings
 }
 
 // Backups creates checkpoints, change sets and snapshot files of the running member.
@@ -89,6 +92,10 @@ func (bk *Backups) Checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 	defer cancel()
 	defer context.AfterFunc(bk.env.StopCtx(), cancel)()
 	for tries := 1; ; tries++ {
+		date, err := bk.beginDating(ctx, tries == 1)
+		if err != nil {
+			return nil, err
+		}
 		leases := bk.leases.Cursor()
 		// Choose the backup's revision. Later writes may also end up in the checkpoint, but a restore drops them.
 		if c.Revision, c.Unconfirmed, err = bk.revision(ctx); err != nil {
@@ -97,7 +104,9 @@ func (bk *Backups) Checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 		if _, err := bk.checkCopied(c.Revision); err != nil {
 			return nil, err
 		}
-		c.Time = bk.env.Clock.Now()
+		if c.Time, c.Lag, err = bk.finishDating(ctx, date, c.Revision, c.Revision); err != nil {
+			return nil, err
+		}
 		if c.Mark, err = bk.mark(ctx, c.Revision, leases); errors.Is(err, mvcc.ErrCompacted) {
 			continue
 		} else if err != nil {

@@ -139,12 +139,20 @@ func (bk *Backups) CheckMark(ctx context.Context, mark backup.Mark) error {
 // written.
 func (bk *Backups) WriteChanges(ctx context.Context, after backup.Mark, allowGap bool, out io.Writer) error {
 	for {
+		// Only an incremental backup accepts a gap. A segment need not wait, because the next one follows soon.
+		date, err := bk.beginDating(ctx, allowGap)
+		if err != nil {
+			return err
+		}
 		leases := bk.leases.Cursor()
 		to, err := bk.cfg.ReadIndex(ctx)
 		if err != nil {
 			return err
 		}
-		head := backup.ChangesHead{After: after, To: backup.Mark{Revision: to}, Time: bk.env.Clock.Now().UTC()}
+		head := backup.ChangesHead{After: after, To: backup.Mark{Revision: to}}
+		if head.Time, head.Lag, err = bk.finishDating(ctx, date, after.Revision, to); err != nil {
+			return err
+		}
 		err = bk.env.WithDatabases(ctx, func(ctx context.Context) error { return bk.writeChanges(ctx, head, leases, allowGap, out) })
 		if !errors.Is(err, errCompactedDuringRead) {
 			return err

@@ -41,6 +41,8 @@ type Checkpoint struct {
 	Mark backup.Mark
 	// Time is a moment at which Revision was the newest revision.
 	Time time.Time
+	// Lag is set by the destination of a migration.
+	Lag backup.Lag
 	// Files are sorted by name.
 	Files []CheckpointFile
 }

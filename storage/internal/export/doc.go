@@ -5,7 +5,7 @@
 //
 //  1. A copy holds all groups at one revision.
 //  2. A change set continues only a mark that belongs to this cluster's revisions.
-//  3. During a migration, a checkpoint or a change set offers only states that the source had.
+//  3. During a migration, a checkpoint or a change set offers only states that the source had, at the time when it had them.
 //
 // The methods of Backups may be called concurrently. A Checkpoint is not safe for concurrent use.
 package export

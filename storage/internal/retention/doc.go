@@ -8,6 +8,7 @@
 //	window.go   one page of the result of Versions
 //	extent.go   how far back the history is complete, and its gaps
 //	time.go     converts between times and revisions
+//	absences.go the times that a migration has not seen
 //	planes.go   finds the control planes
 //	purge.go    starts a purge, and reports each member's progress
 //	purger.go   Purger: erases old values from this member's files

@@ -32,6 +32,8 @@ type HistoryConfig struct {
 	InheritsRetention bool
 	// InheritsMaxBytes is like InheritsRetention, for the size limits.
 	InheritsMaxBytes bool
+	// IsFrozen keeps the history, the timestamps and the audit log as they are, whatever the limits. Only a purge changes them.
+	IsFrozen bool
 }
 
 // Config configures a [History].
@@ -42,6 +44,8 @@ type Config struct {
 	Planes *route.Planes
 	// Members returns the cluster's members.
 	Members func() []identity.Info
+	// Sightings knows the times that a migration has seen.
+	Sightings *records.Sightings
 	// ReadRevision chooses the revision for a read, and waits until the groups have applied it.
 	ReadRevision func(ctx context.Context, groups mvcc.GroupSet, serializable bool) (int64, error)
 }
@@ -78,7 +82,7 @@ func Remove(dir *datadir.Dir) error {
 // Call it before a database is opened.
 func MakeRoom(ctx context.Context, env *node.Env, dir *datadir.Dir, c *HistoryConfig) {
 	left, _, known, _ := engine.SpaceLeft(dir.FS(), dir.HistoryDir()) // After an error, the space is unknown.
-	if !known || left >= datadir.MinFreeBytes {
+	if !known || left >= datadir.MinFreeBytes || c.IsFrozen {
 		return
 	}
 	before := engine.DataBytes(dir.FS(), dir.HistoryDir())
@@ -96,7 +100,7 @@ func MakeRoom(ctx context.Context, env *node.Env, dir *datadir.Dir, c *HistoryCo
 func (c *HistoryConfig) storeConfig(env *node.Env, dir *datadir.Dir) history.Config {
 	cfg := history.Config{
 		Dir: dir.HistoryDir(), FS: dir.FS(), Prefix: c.Prefix, Limits: c.Limits, Resources: c.Resources, Clock: env.Clock, Logger: env.Logger,
-		InheritsRetention: c.InheritsRetention, InheritsMaxBytes: c.InheritsMaxBytes,
+		InheritsRetention: c.InheritsRetention, InheritsMaxBytes: c.InheritsMaxBytes, IsFrozen: c.IsFrozen,
 	}
 	cfg.Inherit()
 	return cfg
@@ -122,7 +126,8 @@ func Open(
 
 func (kh *History) openStore() {
 	cfg := kh.cfg.Retention.storeConfig(kh.env, kh.dir)
-	kh.cfg.Retention = &HistoryConfig{Limits: cfg.Limits, Resources: cfg.Resources, Prefix: cfg.Prefix}
+	kh.cfg.Retention = &HistoryConfig{Limits: cfg.Limits, Resources: cfg.Resources, Prefix: cfg.Prefix, IsFrozen: cfg.IsFrozen}
+	cfg.IsPaused = kh.cfg.Sightings.IsBehind
 	cfg.Planes = kh.cfg.Planes
 	cfg.Closed = kh.replicas.Line.Closed
 	a, err := history.Open(cfg)

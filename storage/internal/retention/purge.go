@@ -30,11 +30,40 @@ const maxPurges = 256
 // ErrTooManyPurges means that a purge was refused, because too many earlier ones are unfinished.
 var ErrTooManyPurges = errors.New("pebbledash: too many purges are unfinished; start, upgrade or remove the members that have not finished them")
 
+// ErrPurgeWhileCopying means that a purge was refused, because a migration might copy the values afterwards.
+var ErrPurgeWhileCopying = errors.New("pebbledash: this store is still copying a snapshot of its source; purge when that is done")
+
 // A purge erases the values of some keys' old versions, up to a revision.
 type purge struct {
 	number   int64
 	Revision int64       `json:"revision"`
 	Spans    []mvcc.Span `json:"spans"`
+	// Followed is the number of the purge at a migration's source that this one repeats, or 0.
+	Followed int64 `json:"followed,omitempty"`
+}
+
+// A RecordedPurge describes a purge that the cluster has started.
+type RecordedPurge struct {
+	// Number counts the cluster's purges.
+	Number int64
+	// Revision is the revision up to which replaced versions are erased. The purge has compacted it.
+	Revision int64
+	Spans    []mvcc.Span
+	// Followed is the number of the purge at a migration's source that this one repeats, or 0.
+	Followed int64
+}
+
+// Purges returns the purges after the given number that this member knows, oldest first.
+func (p *Purger) Purges(after int64) (later []RecordedPurge, err error) {
+	_, rows, err := p.records.Get(purgesTable)
+	if err != nil {
+		return nil, err
+	}
+	all, err := decodePurges(rows)
+	for _, one := range all.after(after) {
+		later = append(later, RecordedPurge{Number: one.number, Revision: one.Revision, Spans: one.Spans, Followed: one.Followed})
+	}
+	return later, err
 }
 
 func (p *purge) covers(key []byte, rev int64) bool {
@@ -122,31 +151,71 @@ type PurgeProgress struct {
 // Purge compacts the store at its current revision, and tells every member to erase the old values of the given keys
 // from its files. It does not wait for them; see [Purger.PurgeProgress]. For the last argument, see [member.Member.Do].
 func (p *Purger) Purge(ctx context.Context, spans []mvcc.Span, checked evaluate.TableVersion) (number, revision int64, err error) {
-	progress := p.PurgeProgress(ctx)
 	if revision, err = p.cfg.ReadIndex(ctx); err != nil {
 		return 0, 0, err
 	}
-	if _, err := p.cfg.Do(ctx, &evaluate.Compact{Revision: revision}, checked); err != nil && !errors.Is(err, mvcc.ErrCompacted) {
-		return 0, 0, err
+	number, err = p.start(ctx, purge{Revision: revision, Spans: spans}, checked)
+	return number, revision, err
+}
+
+// FollowPurge repeats a purge of a migration's source.
+//
+// REQUIRES: the cluster has reached its revision.
+func (p *Purger) FollowPurge(ctx context.Context, of RecordedPurge) error {
+	_, err := p.start(ctx, purge{Revision: of.Revision, Spans: of.Spans, Followed: of.Number}, evaluate.TableVersion{})
+	return err
+}
+
+// compact compacts the store, also during a migration.
+func (p *Purger) compact(ctx context.Context, revision int64, checked evaluate.TableVersion) error {
+	_, err := p.cfg.Do(ctx, &evaluate.Compact{Revision: revision}, checked)
+	if errors.Is(err, evaluate.ErrMigrating) {
+		_, err = p.cfg.Do(ctx, &evaluate.Import{After: mvcc.FirstRevision, Compact: revision}, checked)
 	}
-	row, err := json.Marshal(purge{Revision: revision, Spans: spans})
+	if errors.Is(err, mvcc.ErrCompacted) {
+		return nil
+	}
+	return err
+}
+
+// start compacts the store, records a purge, and returns its number.
+func (p *Purger) start(ctx context.Context, one purge, checked evaluate.TableVersion) (number int64, err error) {
+	progress := p.PurgeProgress(ctx)
+	if err := p.checkCopied(ctx); err != nil {
+		return 0, err
+	}
+	if err := p.compact(ctx, one.Revision, checked); err != nil {
+		return 0, err
+	}
+	row, err := json.Marshal(one)
 	if err != nil {
-		return 0, 0, err
+		return 0, err
 	}
 	for {
 		version, rows, err := p.seq.LatestRecords(ctx, purgesTable)
 		if err != nil {
-			return 0, 0, err
+			return 0, err
 		}
 		writes, err := makeRoom(version, rows, progress)
 		if err != nil {
-			return 0, 0, err
+			return 0, err
 		}
 		writes = append(writes, mvcc.RecordWrite{Key: strconv.FormatInt(version+1, 10), Value: row})
 		if number, err = p.cfg.WriteRecords(ctx, purgesTable, version, writes); !errors.Is(err, evaluate.ErrRecordsChanged) {
-			return number, revision, err
+			return number, err
 		}
 	}
+}
+
+// checkCopied returns ErrPurgeWhileCopying if a migration has yet to copy old versions.
+func (p *Purger) checkCopied(ctx context.Context) error {
+	return p.env.WithDatabases(ctx, func(context.Context) error {
+		floor, err := p.records.MigrationFloor()
+		if err == nil && p.replicas.Line.Closed() < floor {
+			err = ErrPurgeWhileCopying
+		}
+		return err
+	})
 }
 
 // makeRoom returns the deletions that make room for another row in purgesTable.
@@ -170,6 +239,9 @@ func makeRoom(version int64, rows map[string][]byte, progress []PurgeProgress) (
 func (p *Purger) CheckPurge(ctx context.Context) ([]PurgeProgress, error) {
 	version, rows, err := p.seq.LatestRecords(ctx, purgesTable)
 	if err != nil {
+		return nil, err
+	}
+	if err := p.checkCopied(ctx); err != nil {
 		return nil, err
 	}
 	progress := p.askMembers(ctx, true)

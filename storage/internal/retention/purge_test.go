@@ -14,7 +14,7 @@ import (
 
 func TestLostPurgeRowCoversAllKeys(t *testing.T) {
 	of := func(key string) []mvcc.Span { return []mvcc.Span{mvcc.SpanOf([]byte(key), nil)} }
-	all := purgeList{{3, 30, of("a")}, {4, 40, of("b")}}
+	all := purgeList{{number: 3, Revision: 30, Spans: of("a")}, {number: 4, Revision: 40, Spans: of("b")}}
 	require.True(t, all.after(1).covers([]byte("other"), 30))
 	require.False(t, all.after(1).covers([]byte("other"), 31))
 	require.False(t, all.after(2).covers([]byte("other"), 30))

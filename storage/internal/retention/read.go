@@ -73,7 +73,7 @@ type VersionsHead struct {
 type Gap struct {
 	// From and To are the complete revisions before and after the gap.
 	From, To int64
-	// FromTime and ToTime are when these revisions arrived. A time is zero if it is unknown, or is yet to come.
+	// FromTime and ToTime are times at which these revisions were current. A time is zero if it is unknown, or is yet to come.
 	FromTime, ToTime time.Time
 }
 
@@ -109,6 +109,11 @@ const (
 // It first calls onHead with the header. Then it calls onVersion for each version, sorted by key and then oldest first.
 // A deletion within the requested interval is passed as a tombstone. onVersion may retain its argument.
 func (kh *History) Versions(ctx context.Context, r *VersionsRequest, begin func(*VersionsHead) error, emit func(*PastVersion) error) error {
+	// Check the times first, so that the head has all revisions up to them.
+	seen, err := kh.checkSeen(ctx, r)
+	if err != nil {
+		return err
+	}
 	head, err := kh.cfg.ReadRevision(ctx, kh.replicas.Groups, r.Serializable)
 	if err != nil {
 		return err
@@ -131,7 +136,8 @@ func (kh *History) Versions(ctx context.Context, r *VersionsRequest, begin func(
 		if err := errors.Join(kh.setSince(fullSpan, &h), kh.noteUnknownTime(r.From.Time, &h)); err != nil {
 			return err
 		}
-		return errors.Join(kh.finishGaps(&h), kh.noteFirstChange(&h))
+		seen.noteFirstCopy(&h)
+		return errors.Join(kh.finishGaps(&h), kh.noteFirstChange(&h), kh.hideFalseTimes(ctx, &h))
 	}
 	// step runs fn, which is one part of the read. It returns ErrVersionsDropped if the history store has failed since
 	// the read began, because fn may then have missed versions.
@@ -147,6 +153,7 @@ func (kh *History) Versions(ctx context.Context, r *VersionsRequest, begin func(
 		if h.From, err = kh.revisionAt(r.From, 0, head); err == nil {
 			h.To, err = kh.revisionAt(r.To, head, head)
 		}
+		seen.correct(&h)
 		if err == nil && h.From > h.To {
 			err = ErrFromAfterTo
 		}
@@ -291,13 +298,17 @@ func (kh *History) fill(ctx context.Context, w *window, span mvcc.Span) error {
 		}
 	}
 	w.shrink()
+	absences, err := kh.cfg.Sightings.Absences(ctx)
+	if err != nil {
+		return err
+	}
 	for i := range w.versions {
 		v := &w.versions[i]
 		at, ok, err := kh.replicas.Space.Store(kh.replicas.Space.Of(v.Key)).MomentOf(v.Rev.Main)
 		if err != nil {
 			return err
 		}
-		if ok {
+		if _, isHidden := absences.Hiding(v.Rev.Main); ok && !isHidden {
 			v.Time = at.Time
 		}
 	}

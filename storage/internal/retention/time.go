@@ -8,10 +8,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TimesHorizon returns the cutoff for the timestamps of revisions: older timestamps are deleted.
+// TimesHorizon returns the cutoff for the timestamps of revisions: older timestamps are deleted. It is zero for a frozen history.
 func (kh *History) TimesHorizon() time.Time {
 	longest := 24 * time.Hour
 	if c := kh.cfg.Retention; c != nil {
+		if c.IsFrozen {
+			return time.Time{}
+		}
 		longest = max(longest, c.Retention)
 		for _, l := range c.Resources {
 			longest = max(longest, l.Retention)
@@ -99,6 +102,10 @@ func (kh *History) noteFirstChange(h *VersionsHead) (err error) {
 
 // RevisionTime returns the approximate time of a revision, or the zero time if it is unknown.
 func (kh *History) RevisionTime(ctx context.Context, rev int64) (t time.Time, err error) {
+	absences, err := kh.cfg.Sightings.Absences(ctx)
+	if _, isHidden := absences.Hiding(rev); err != nil || isHidden {
+		return t, err
+	}
 	err = kh.env.WithDatabases(ctx, func(context.Context) (err error) {
 		t, err = kh.timeOf(rev)
 		return err
@@ -106,7 +113,7 @@ func (kh *History) RevisionTime(ctx context.Context, rev int64) (t time.Time, er
 	return t, err
 }
 
-// timeOf returns the approximate time of a revision, or the zero time if it is unknown.
+// timeOf returns the timestamp of a revision, or the zero time. In an absence, that is when the revision was copied.
 // REQUIRES: the caller keeps the databases open with [node.Env.Hold].
 func (kh *History) timeOf(rev int64) (t time.Time, err error) {
 	for _, r := range kh.replicas.All {

@@ -3,6 +3,7 @@ package options
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"slices"
 	"strconv"
@@ -157,4 +158,17 @@ func (o *HistoryOptions) applyTo(c *CompletedConfig) {
 			}
 		}
 	}
+}
+
+// FreezeHistory makes the member keep its history as it is, with the limits that it was kept with. It warns of flags that state
+// others.
+func (c *CompletedConfig) FreezeHistory(logger *slog.Logger) {
+	if h := c.History; h == nil || !h.InheritsRetention || !h.InheritsMaxBytes {
+		logger.Warn("an earlier copy keeps its whole history; --history, --history-retention and --history-max-bytes apply after its promotion")
+	}
+	frozen, _, _ := newHistoryOptions().config() // The defaults are valid.
+	frozen.InheritsRetention = true
+	frozen.InheritsMaxBytes = true
+	frozen.IsFrozen = true
+	c.History = frozen
 }

@@ -30,4 +30,6 @@
 //	console_test.go    what its console shows and suggests
 //	recovery_test.go   a changed or lost source, a damaged copy, and the clients of a mirror that is behind
 //	follow_test.go     large revisions, errors, comparisons, and the commands that read
+//	times_test.go      the times that a mirror has not seen, in its history and its backups
+//	purge_test.go      purges, and the history of an earlier copy
 package mirror

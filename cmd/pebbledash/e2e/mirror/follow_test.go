@@ -70,7 +70,7 @@ func TestLogsErrorOnce(t *testing.T) {
 	require.Len(t, regexp.MustCompile("cannot follow.*"+problem).FindAllString(m.log(), -1), 1)
 	m.awaitMetric("pebbledash_mirror_in_step", func(n float64) bool { return n == 0 })
 	m.awaitMetric("pebbledash_mirror_lag_seconds", func(seconds float64) bool { return seconds >= 3 })
-	for _, probe := range []string{"/livez", "/readyz"} {
+	for _, probe := range []string{"/livez", "/readyz?exclude=mirror_in_step"} {
 		require.NoError(t, errorOf(server.Fetch(t.Context(), nil, m.metricsURL+probe)))
 	}
 }

@@ -31,7 +31,13 @@ func copyWithGap(t *testing.T, c *clientv3.Client) {
 		require.NoError(t, err)
 	}
 	last := int64(1)
+	sight := func() {
+		_, err := client.Sight(t.Context(), &migrationpb.SightRequest{ClusterId: 1, Revision: last})
+		require.NoError(t, err)
+	}
 	send := func(revision int64, changes ...*migrationpb.Change) {
+		sight()
+		defer sight()
 		require.NoError(t, stream.Send(&migrationpb.MirrorRequest{
 			ClusterId: 1, After: last, CompactRevision: revision, Revisions: []*migrationpb.Revision{{Revision: revision, Changes: changes}},
 		}))

@@ -2,6 +2,7 @@ package backupsvc
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -83,10 +84,14 @@ func (s *Server) backup(by users.Caller, b *backupSender) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, b.Close()) }()
+	lag, err := json.Marshal(b.Lag)
+	if err != nil {
+		return err
+	}
 	err = b.stream.Send(&backuppb.CreateResponse{What: &backuppb.CreateResponse_Head{Head: &backuppb.Head{
 		ClusterId: b.ClusterID, MemberId: b.MemberID, Member: b.Name, Version: s.ProductVersion,
 		Revision: b.Revision, Compacted: b.Compacted, Routes: b.Routes, Alarms: alarms,
-		Files: uint64(len(b.Files)), Bytes: uint64(b.bytes()), Time: b.Time.UnixMilli(), Unconfirmed: b.Unconfirmed,
+		Files: uint64(len(b.Files)), Bytes: uint64(b.bytes()), Time: b.Time.UnixMilli(), Unconfirmed: b.Unconfirmed, Lag: lag,
 		Mark: &backuppb.Mark{Revision: b.Mark.Revision, Sum: b.Mark.Sum, Lineage: b.Mark.Lineage},
 	}}})
 	if err != nil {

@@ -41,6 +41,8 @@ type PurgeServer struct {
 	*service.Base
 	historypb.UnsafePurgeServer
 	Store migrationsvc.RecordReader
+	// Mirror is nil unless the member is a mirror.
+	Mirror migrationsvc.Mirror
 	// See gateway.Config for these settings.
 	Purger Purger
 }
@@ -54,7 +56,7 @@ func (s *PurgeServer) Start(ctx context.Context, r *historypb.StartPurgeRequest)
 	if err != nil {
 		return nil, rpcerr.ToGRPC(err)
 	}
-	spans, err := s.admit(ctx, r)
+	spans, err := s.admit(r)
 	if err != nil {
 		return nil, err
 	}
@@ -71,7 +73,7 @@ func (s *PurgeServer) Start(ctx context.Context, r *historypb.StartPurgeRequest)
 }
 
 // admit returns the spans of a purge, unless the request or the cluster's state forbids it. The dry run shares it.
-func (s *PurgeServer) admit(ctx context.Context, r *historypb.StartPurgeRequest) ([]mvcc.Span, error) {
+func (s *PurgeServer) admit(r *historypb.StartPurgeRequest) ([]mvcc.Span, error) {
 	switch {
 	case s.Purger == nil:
 		return nil, rpcerr.Unimplemented("purging is not enabled on this server")
@@ -80,17 +82,11 @@ func (s *PurgeServer) admit(ctx context.Context, r *historypb.StartPurgeRequest)
 	case len(r.Ranges) == 0 || proto.Size(r) > maxPurgeBytes:
 		return nil, status.Errorf(codes.InvalidArgument, "pebbledash: a purge needs at least one key, and at most %d KiB of keys", maxPurgeBytes>>10)
 	}
-	if err := migrationsvc.CheckNotMigrating(ctx, s.Store); err != nil {
-		return nil, rpcerr.ToGRPC(err)
-	}
 	return toPurgeSpans(r.Ranges)
 }
 
 func (s *PurgeServer) toGRPC(err error) error {
-	switch {
-	case errors.Is(err, evaluate.ErrMigrating):
-		return migrationsvc.MigratingError(s.Store)
-	case errors.Is(err, member.ErrTooManyPurges):
+	if errors.Is(err, member.ErrTooManyPurges) || errors.Is(err, member.ErrPurgeWhileCopying) {
 		return status.Error(codes.FailedPrecondition, err.Error())
 	}
 	return rpcerr.ToGRPC(err)
@@ -118,7 +114,10 @@ func (s *PurgeServer) Progress(ctx context.Context, r *historypb.PurgeProgressRe
 	if err != nil {
 		return nil, err
 	}
-	resp := &historypb.PurgeProgressResponse{}
+	resp := &historypb.PurgeProgressResponse{HasSource: migrationsvc.IsMigrating(s.Store)}
+	if s.Mirror != nil {
+		resp.Unreached = s.Mirror.UnpurgedCopies()
+	}
 	if len(spans) > 0 {
 		if resp.PurgedAt, err = s.Purger.PurgedAt(ctx, spans); err != nil {
 			return nil, rpcerr.ToGRPC(err)
@@ -141,7 +140,7 @@ func (s *PurgeServer) askMembers(ctx context.Context, r *historypb.PurgeProgress
 	if !r.Check || !canCheck {
 		return s.Purger.PurgeProgress(ctx), nil
 	}
-	if _, err := s.admit(ctx, &historypb.StartPurgeRequest{Ranges: r.Ranges}); err != nil {
+	if _, err := s.admit(&historypb.StartPurgeRequest{Ranges: r.Ranges}); err != nil {
 		return nil, err
 	}
 	members, err := checker.CheckPurge(ctx)

@@ -53,8 +53,8 @@ func TestPurgeRefusals(t *testing.T) {
 
 	_, err := store.WriteRecords(t.Context(), member.MigrationTable, 0, []mvcc.RecordWrite{{Key: member.MigrationOn, Value: []byte("{}")}})
 	require.NoError(t, err)
-	expect(codes.FailedPrecondition, auth.Root, a)
+	expect(codes.OK, auth.Root, a)
 	servicetest.SetCorruptAlarm(s.Base)
 	expect(codes.DataLoss, auth.Root, a)
-	require.Equal(t, 1, purger.purges)
+	require.Equal(t, 2, purger.purges)
 }

@@ -32,6 +32,8 @@ type Mirror interface {
 	// IsIncomplete reports whether the keys are in a state that the source has never had.
 	IsIncomplete() bool
 	IsPromoted() bool
+	// UnpurgedCopies describes the copies that a purge does not reach.
+	UnpurgedCopies() []string
 	// Finished tells the Mirror that "migrate finish" has ended the migration.
 	Finished()
 }

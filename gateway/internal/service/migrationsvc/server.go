@@ -44,6 +44,8 @@ const (
 
 // Store is the part of gateway.Store that this package uses.
 type Store interface {
+	SightingStore
+	PurgeStore
 	Do(ctx context.Context, op evaluate.Op, checked evaluate.TableVersion) (evaluate.Result, error)
 	ReadIndex(ctx context.Context) (revision int64, err error)
 	Revision() int64
@@ -222,7 +224,7 @@ func (s *Server) Status(ctx context.Context, _ *migrationpb.StatusRequest) (*mig
 			resp.Gaps = append(resp.Gaps, &migrationpb.Gap{From: g.From, To: g.To, TimeUnixMs: time.Unix(g.Time, 0).UnixMilli()})
 		}
 	}
-	return resp, nil
+	return resp, s.describePurges(resp)
 }
 
 // Mirror receives batches of changes from the migration's source, and applies them in order.

@@ -201,7 +201,12 @@ spec:
             timeoutSeconds: 15
             failureThreshold: 8
           readinessProbe:
+            {{- if $mirror }}
+            # A standby must stay reachable when its source is gone.
+            httpGet: {path: "/readyz?exclude=mirror_in_step", port: metrics}
+            {{- else }}
             httpGet: {path: /readyz, port: metrics}
+            {{- end }}
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 3

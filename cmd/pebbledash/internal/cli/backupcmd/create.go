@@ -15,6 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/backupclient"
 	"github.com/pebbledash/pebbledash/pkg/bytesize"
 	"github.com/pebbledash/pebbledash/storage/backup"
+	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 const maxReuseAgeHelp = "Age at which a stored file is uploaded again instead of reused. " +
@@ -77,6 +78,9 @@ those that are lost, damaged, archived, too old, or encrypted with an older key.
 		}
 		if m.Kind() == backup.KindFull && m.Hash == nil {
 			fmt.Fprintln(cmd.ErrOrStderr(), "warning: the member gave no hash of its data, so verify cannot compare this backup with it")
+		}
+		if m.Lag.Behind > member.MaxSightingAge {
+			fmt.Fprintf(cmd.ErrOrStderr(), "warning: the backup ends at %v: %s\n", m.Point(), describeLag(m.Lag.Behind))
 		}
 		if m.Unconfirmed {
 			fmt.Fprintln(cmd.ErrOrStderr(), "warning: the backup may lack the newest writes: the member is a learner, has a CORRUPT alarm, or could not reach a quorum")

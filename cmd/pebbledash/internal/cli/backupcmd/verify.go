@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -18,6 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/backupclient"
 	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/storage/backup"
+	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 func scratchFlag(cmd *cobra.Command) *string {
@@ -50,7 +52,8 @@ must have the hash that the member reported. After the changes are applied, the 
 same hash as the next backup.
 
 With --against-cluster, it restores only the newest revision in the repository, and compares its
-hash with the running cluster's hash. The cluster must not have compacted that revision yet.`
+hash with the running cluster's hash. The cluster must not have compacted that revision yet.
+A mirror must be in step with its source.`
 	repoFlags := connect.AddRepositoryFlags(cmd, environ)
 	scratch := scratchFlag(cmd)
 	live := cmd.Flags().Bool("against-cluster", false, "Compare the newest revision in the repository with the running "+
@@ -190,6 +193,19 @@ func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Ca
 	if got != want.Sum {
 		return fmt.Errorf("hash mismatch: %v has hash %d in the repository, but %d in the cluster", p.Point, got, want.Sum)
 	}
+	behind, err := backupclient.Behind(cmd.Context(), cfg, last)
+	if err != nil {
+		return fmt.Errorf("the hashes are equal, but the cluster does not tell whether it is a mirror that is behind: %w", err)
+	}
+	if behind > member.MaxSightingAge {
+		return fmt.Errorf("%v has the same hash in the repository and in the cluster, but %s", p.Point, describeLag(behind))
+	}
 	_, err = fmt.Fprintf(cmd.OutOrStdout(), "%v has hash %d in the repository and in the cluster: ok\n", p.Point, got)
 	return err
+}
+
+// describeLag tells what the backups of a mirror lack.
+func describeLag(behind time.Duration) string {
+	return fmt.Sprintf(`the member is a copy that was last in step with its source %v ago, so later writes are missing; `+
+		`see "pebbledash mirror status"`, behind.Round(time.Second))
 }

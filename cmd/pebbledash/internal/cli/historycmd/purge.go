@@ -104,7 +104,7 @@ func (p *purgeRun) run(args []string) error {
 	if canAllErase {
 		fmt.Fprintf(p.cmd.OutOrStdout(), "would erase %d old values; nothing was changed\n", matches.numOld())
 	} else {
-		err = errors.New("some members would keep the values; see above; nothing was changed")
+		err = errors.New("some members or copies would keep the values; see above; nothing was changed")
 	}
 	return errors.Join(err, p.listBackups())
 }
@@ -123,6 +123,14 @@ func (p *purgeRun) check(client historypb.PurgeClient, matches purgeMatches) (ca
 		} else if !m.Checked && p.dryRun {
 			fmt.Fprintln(p.cmd.ErrOrStderr(), terminal.EscapeLine("warning: NOT CHECKED: member "+m.Name+"; it or the endpoint runs an older release"))
 		}
+	}
+	for _, problem := range progress.Unreached {
+		canAllErase = false
+		fmt.Fprintln(p.cmd.ErrOrStderr(), terminal.EscapeLine("warning: the purge does not reach a copy: "+problem))
+	}
+	if progress.HasSource {
+		fmt.Fprintln(p.cmd.ErrOrStderr(), "warning: this store is a copy, and the purge does not reach its source; "+
+			"compact and defragment an etcd, or purge a Pebbledash")
 	}
 	return canAllErase, nil
 }
@@ -176,6 +184,10 @@ func (p *purgeRun) await(client historypb.PurgeClient, number int64) error {
 				err = errors.New("some members still have the values; see above")
 			}
 			fmt.Fprintln(p.cmd.OutOrStdout(), terminal.EscapeLine("member "+m.Name+": "+outcome))
+		}
+		for _, problem := range progress.Unreached {
+			fmt.Fprintln(p.cmd.OutOrStdout(), terminal.EscapeLine("NOT ERASED: "+problem))
+			err = cmp.Or(err, errors.New("other copies may still have the values; see above"))
 		}
 		return err
 	}
