@@ -254,8 +254,12 @@ func (f *File) Leases(ctx context.Context, fn func(Lease) error) error {
 	})
 }
 
-// rowsPerCheck is the number of rows between two checks of the context.
-const rowsPerCheck = 1024
+const (
+	// rowsPerCheck is the number of rows between two checks of the context.
+	rowsPerCheck = 1024
+	// maxMappedBytes is the size of the rows after which their pages leave the process's memory.
+	maxMappedBytes = 16 << 20
+)
 
 // each calls fn for every row of a bucket. A missing bucket counts as empty. An error from fn is wrapped in
 // [ErrDamaged].
@@ -263,7 +267,12 @@ func (f *File) each(ctx context.Context, bucket string, fn func(key, value []byt
 	var stopped error
 	err := f.view(func(tx *bbolt.Tx) error {
 		n := 0
+		mappedBytes := 0
 		return f.eachAmended(tx, bucket, func(k, v []byte) error {
+			if mappedBytes += len(k) + len(v); mappedBytes >= maxMappedBytes {
+				mappedBytes = 0
+				unmapPages(f.db, f.size)
+			}
 			if n++; n%rowsPerCheck == 0 {
 				if stopped = ctx.Err(); stopped != nil {
 					return stopped
