@@ -193,7 +193,8 @@ func logIn(ctx context.Context, login *Login, conn *grpc.ClientConn) error {
 	if login.User != "" {
 		return login.Authenticate(ctx, conn)
 	}
-	if _, err := pb.NewAuthClient(conn).AuthStatus(ctx, &pb.AuthStatusRequest{}); cannotServe(err) {
+	// NB: AuthStatus would crash the old members of an etcd that is being upgraded from 3.4.
+	if _, err := pb.NewAuthClient(conn).UserGet(ctx, &pb.AuthUserGetRequest{Name: "root"}); cannotServe(err) {
 		return err
 	}
 	return nil // Any other result, error or not, shows that the server is up.

@@ -68,7 +68,7 @@ func (l *Login) interceptCall(ctx context.Context, method string, req, reply any
 		return call(ctx, method, req, reply, conn, opts...)
 	}
 	token := l.currentToken()
-	if err := call(withToken(ctx, token), method, req, reply, conn, opts...); !isTokenRefused(err) {
+	if err := call(withToken(ctx, token), method, req, reply, conn, opts...); !IsTokenRefused(err) {
 		return err
 	}
 	if err := l.renew(ctx, conn, token); err != nil {
@@ -111,7 +111,7 @@ func (s *repeatableStream) SendMsg(m any) error {
 func (s *repeatableStream) RecvMsg(m any) error {
 	reopen := s.reopen
 	s.reopen = nil
-	if err := s.ClientStream.RecvMsg(m); reopen == nil || !isTokenRefused(err) {
+	if err := s.ClientStream.RecvMsg(m); reopen == nil || !IsTokenRefused(err) {
 		return err
 	}
 	stream, err := reopen()
@@ -128,9 +128,9 @@ func (s *repeatableStream) RecvMsg(m any) error {
 	return stream.RecvMsg(m)
 }
 
-// isTokenRefused reports whether err calls for a new login. It checks only the message, because proxies and the
+// IsTokenRefused reports whether err calls for a new login. It checks only the message, because proxies and the
 // Maintenance service of etcd 3.5 return the code Unknown.
-func isTokenRefused(err error) bool {
+func IsTokenRefused(err error) bool {
 	message := status.Convert(err).Message()
 	return strings.HasSuffix(message, ": invalid auth token") ||
 		message == rpctypes.ErrorDesc(rpctypes.ErrGRPCAuthOldRevision) || // A user or a role has changed.
