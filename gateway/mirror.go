@@ -87,11 +87,6 @@ func (d *Destination) Reserve(ctx context.Context) (isPromoted bool, err error) 
 	return d.migration.Reserve(ctx)
 }
 
-// ReplaceUsers replaces all users and roles. It fails once the member is promoted.
-func (d *Destination) ReplaceUsers(ctx context.Context, rows []*migrationpb.Row) error {
-	return d.migration.ReplaceUsers(ctx, rows)
-}
-
 // EndWatches ends the watch streams of all clients. Call it before a gap is filled, whose changes are not the source's.
 func (d *Destination) EndWatches() { d.interceptor.EndWatches(errIncompleteCopy) }
 

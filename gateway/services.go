@@ -4,6 +4,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"math/rand/v2"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 	"github.com/pebbledash/pebbledash/gateway/electionpb"
@@ -143,7 +144,7 @@ func (s *Server) newCorruptionMonitor() *maintenancesvc.CorruptionMonitor {
 func (s *Server) newMigrationService() *migrationsvc.Server {
 	return &migrationsvc.Server{
 		Base: &s.Base, Store: s.store, RequestTimeout: s.cfg.RequestTimeout, OwnMirror: s.cfg.Mirror,
-		LowSpaceWarning: s.kv.LowSpaceWarning, Imports: make(chan struct{}, migrationsvc.MaxImports),
+		LowSpaceWarning: s.kv.LowSpaceWarning, Imports: make(chan struct{}, migrationsvc.MaxImports), ProcessID: rand.Uint64() | 1,
 	}
 }
 

@@ -1,8 +1,6 @@
 package migrate
 
 import (
-	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -27,7 +25,7 @@ const (
 	// maxUnacked limits the number of batches that were sent but not yet acknowledged.
 	maxUnacked = 2
 	// endedLeaseTTL is the TTL, in seconds, for recreating a lease that has already ended at the source. Old versions
-	// of keys may refer to such a lease.
+	// of keys may refer to such a lease. It also stands in for a TTL that the source has not told yet.
 	endedLeaseTTL = 3600
 	// spreadRevisions is the number of revisions that are set aside for splitting an oversized deletion. If the
 	// deletion at revision R is too large to migrate, the user is told to compact the source at R+spreadRevisions or
@@ -63,22 +61,23 @@ type batch struct {
 	firstArrival time.Time
 	// sent holds the batches in flight, oldest first.
 	sent []sentBatch
-	// sentLeases holds the leases that were sent to the destination.
-	sentLeases map[int64]bool
+	// sentTTLs holds the destination's leases. Their TTLs are 0 unless this batch has sent them.
+	sentTTLs map[int64]int64
+	// usedLeases holds the leases that keys were attached to since the last check of the leases.
+	usedLeases map[int64]bool
 	// unknownLeases holds the leases of next whose TTLs the source has yet to tell.
 	unknownLeases []int64
 	// ttls maps lease IDs to the TTLs found in the snapshot.
 	ttls map[int64]int64
 }
 
-func (m *migration) newBatch(ctx context.Context, head int64) (*batch, error) {
-	stream, err := m.dst.migration.Mirror(ctx)
-	if err != nil {
-		return nil, err
+func newBatch(m *migration, stream grpc.BidiStreamingClient[migrationpb.MirrorRequest, migrationpb.MirrorResponse], head int64) *batch {
+	b := &batch{
+		m: m, stream: stream, lastAdded: head, lastAcked: head,
+		sentTTLs: map[int64]int64{}, usedLeases: map[int64]bool{}, ttls: map[int64]int64{},
 	}
-	b := &batch{m: m, stream: stream, lastAdded: head, lastAcked: head, sentLeases: map[int64]bool{}, ttls: map[int64]int64{}}
 	b.begin()
-	return b, nil
+	return b
 }
 
 func (b *batch) begin() {
@@ -113,6 +112,7 @@ func (b *batch) add(revision, sub int64, kv *mvccpb.KeyValue, deleted bool, arri
 	}
 	last := b.next.Revisions[len(b.next.Revisions)-1]
 	last.Changes = append(last.Changes, c)
+	b.m.witnesses.add(revision, kv, deleted)
 	b.nextFreeSub = sub + 1
 	b.size += changeBytes + len(kv.Key) + len(kv.Value)
 	return nil
@@ -140,65 +140,12 @@ func (b *batch) startRevision(revision int64) error {
 	return nil
 }
 
-// needLease queues a grant for the lease, unless the lease was already sent to the destination.
-func (b *batch) needLease(id int64) {
-	if id == 0 || b.sentLeases[id] {
-		return
-	}
-	if ttl, ok := b.ttls[id]; ok {
-		b.grant(id, ttl)
-		return
-	}
-	b.sentLeases[id] = true
-	b.unknownLeases = append(b.unknownLeases, id)
-}
-
-// lookUpLeases queues the grants of b.unknownLeases. It asks for all at once, because the source may be far away.
-func (b *batch) lookUpLeases() error {
-	if len(b.unknownLeases) == 0 {
-		return nil
-	}
-	ttls, err := b.m.src.ttls(b.stream.Context(), b.unknownLeases)
-	if err != nil {
-		return fmt.Errorf("source: %w", err)
-	}
-	for i, id := range b.unknownLeases {
-		b.grant(id, cmp.Or(ttls[i], endedLeaseTTL))
-	}
-	b.unknownLeases = nil
-	return nil
-}
-
-func (b *batch) grant(id, ttl int64) {
-	b.sentLeases[id] = true
-	b.next.Grants = append(b.next.Grants, &migrationpb.Lease{Id: id, Ttl: ttl})
-}
-
-// revoke queues the revocation of a lease that no longer exists at the source.
-func (b *batch) revoke(id int64) {
-	// Forget the lease, so that needLease grants it again if a later key uses it.
-	delete(b.sentLeases, id)
-	delete(b.ttls, id)
-	b.next.Revokes = append(b.next.Revokes, id)
-}
-
-// flushLeases sends the batch if its queued grants and revocations of leases fill one gRPC message. A batch can span
-// several messages, but all grants and revocations must fit in the first.
-func (b *batch) flushLeases() error {
-	if changeBytes*(len(b.next.Grants)+len(b.next.Revokes)) < messageBytes {
-		return nil
-	}
-	return b.flush()
-}
-
 // flush sends the batch. If too many batches are in flight, it waits for an acknowledgement.
 func (b *batch) flush() error {
 	if n := b.next; len(n.Grants)+len(n.Revisions)+len(n.Revokes) == 0 && n.CompactRevision == 0 {
 		return nil
 	}
-	if err := b.lookUpLeases(); err != nil {
-		return err
-	}
+	b.lookUpLeases()
 	// The revisions in a [gap] are incomplete. Compact them, so that clients cannot read them.
 	if upTo := min(b.lastAdded, b.gapEnd); upTo > b.m.sentCompacted {
 		b.next.CompactRevision = upTo

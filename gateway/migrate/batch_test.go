@@ -62,8 +62,7 @@ func TestManyLeasesFitIntoMessages(t *testing.T) {
 		dst:    &cluster{lease: leaseRange{first: 1 << 62, count: count}},
 	}
 	stream := &countingStream{}
-	m.batch = &batch{m: m, stream: stream, sentLeases: map[int64]bool{}}
-	m.batch.begin()
+	m.batch = newBatch(m, stream, 1)
 	require.NoError(t, m.followLeases(t.Context(), true))
 	require.NoError(t, m.batch.drain())
 	require.Equal(t, 2*count, stream.leases)
@@ -77,10 +76,9 @@ func TestBacklogIsNotInStep(t *testing.T) {
 	var reports []Progress
 	m := &migration{
 		cfg:    Config{Clock: now, Report: func(p Progress) { reports = append(reports, p) }},
-		source: &migrationpb.Source{}, src: &cluster{}, head: 1,
+		source: &migrationpb.Source{}, src: &cluster{}, head: 1, lastArrival: now.Now(),
 	}
-	m.batch = &batch{m: m, stream: &countingStream{}, lastAdded: 1, lastAcked: 1}
-	m.batch.begin()
+	m.batch = newBatch(m, &countingStream{}, 1)
 	var err error
 	m.spool, err = newSpool(t.TempDir())
 	require.NoError(t, err)
@@ -92,7 +90,7 @@ func TestBacklogIsNotInStep(t *testing.T) {
 		}, now.Now()))
 	}
 	now.Advance(time.Minute)
-	require.NoError(t, m.copyWatched())
+	require.NoError(t, m.copyWatched(t.Context()))
 	require.Equal(t, Progress{Phase: CatchUp, Revision: 1, SourceRevision: 3}, reports[0])
 }
 
@@ -123,7 +121,7 @@ func TestSlowBatchIsNotInStep(t *testing.T) {
 		}}}
 		m.batch.begin()
 		require.NoError(t, m.batch.startRevision(2))
-		require.NoError(t, m.copyWatched())
+		require.NoError(t, m.copyWatched(t.Context()))
 		require.EqualValues(t, 2, m.batch.lastAcked)
 		require.Equal(t, want, m.phase())
 	}
@@ -193,7 +191,7 @@ func TestSubRevisions(t *testing.T) {
 	spool, err := newSpool(t.TempDir())
 	require.NoError(t, err)
 	defer spool.close()
-	m := &migration{cfg: Config{Clock: now, Report: func(Progress) {}}, source: &migrationpb.Source{}, src: &cluster{}, spool: spool}
+	m := &migration{cfg: Config{Clock: now, Report: func(Progress) {}}, source: &migrationpb.Source{}, src: &cluster{}, spool: spool, lastArrival: now.Now()}
 	m.batch = &batch{m: m, stream: stream, lastAdded: 2, lastAcked: 2}
 	m.batch.begin()
 	for i, revisions := range [][]int64{{2, 2, 3, 3}, {3, 4, 4}} {
@@ -203,7 +201,7 @@ func TestSubRevisions(t *testing.T) {
 		}
 		require.NoError(t, spool.put(r, now.Now()))
 	}
-	require.NoError(t, m.copyWatched())
+	require.NoError(t, m.copyWatched(t.Context()))
 	require.Equal(t, []int64{0, 1, 2, 0, 1}, stream.subs)
 }
 
@@ -219,4 +217,53 @@ func TestMessagesFitLowRequestLimit(t *testing.T) {
 	for _, message := range split(r) {
 		require.LessOrEqual(t, proto.Size(message), maxRequestBytes+512<<10)
 	}
+}
+
+// leaseStream is a fake Mirror stream. It records the last TTL of each lease, and counts the changes.
+type leaseStream struct {
+	countingStream
+	ttls    map[int64]int64
+	changes int
+}
+
+func (*leaseStream) Context() context.Context { return context.Background() }
+
+func (s *leaseStream) Send(r *migrationpb.MirrorRequest) error {
+	for _, l := range r.Grants {
+		s.ttls[l.Id] = l.Ttl
+	}
+	for _, revision := range r.Revisions {
+		s.changes += len(revision.Changes)
+	}
+	return nil
+}
+
+// A batch is stored even if the source dies before it tells a lease's TTL. The TTL follows when the source is back, and so
+// does that of a lease that is granted again.
+func TestLeaseOfDeadSource(t *testing.T) {
+	t.Parallel()
+	const leases = 100 * leasesPerCheck
+	ttl := int64(0)
+	c := clusterWithLeases(leases, func(int64) (int64, error) {
+		if ttl == 0 {
+			return 0, status.Error(codes.Unavailable, "connection refused")
+		}
+		return ttl, nil
+	})
+	m := &migration{source: &migrationpb.Source{}, src: c, dst: c}
+	stream := &leaseStream{ttls: map[int64]int64{}}
+	m.batch = newBatch(m, stream, 1)
+	put := func() {
+		require.NoError(t, m.batch.add(m.batch.lastAdded+1, 0, &mvccpb.KeyValue{Key: []byte("k"), Lease: 7}, false, time.Time{}))
+		require.NoError(t, m.batch.drain())
+	}
+	put()
+	require.Equal(t, 1, stream.changes)
+	require.Equal(t, map[int64]int64{7: endedLeaseTTL}, stream.ttls)
+	for _, ttl = range []int64{15, 600} {
+		require.NoError(t, m.followLeases(t.Context(), false))
+		put()
+		require.Equal(t, ttl, stream.ttls[7])
+	}
+	require.LessOrEqual(t, len(stream.ttls), 1+2*leasesPerCheck, "a check must not ask for every lease")
 }

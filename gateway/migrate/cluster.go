@@ -26,6 +26,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+	"github.com/pebbledash/pebbledash/storage/auth"
 )
 
 // Endpoint holds the addresses of a cluster and the credentials for it.
@@ -45,7 +46,18 @@ type Endpoint struct {
 
 	// dial, if set, opens the connections in place of the network.
 	dial func(context.Context) (net.Conn, error)
+	// spare holds the logins to try if the cluster refuses User.
+	spare []Endpoint
 }
+
+// only returns the endpoint with one URL.
+func (e Endpoint) only(url string) Endpoint {
+	e.URLs = []string{url}
+	return e
+}
+
+// isOwn reports whether e is the member in whose process the migration runs.
+func (e Endpoint) isOwn() bool { return e.dial != nil }
 
 // tlsConfig returns the configuration for a new connection.
 func (e Endpoint) tlsConfig() (*tls.Config, error) {
@@ -79,11 +91,26 @@ type cluster struct {
 	// runsPebbledash is true if the cluster runs Pebbledash, and false if it runs etcd. Unlike etcd, Pebbledash may
 	// skip revision numbers.
 	runsPebbledash bool
+	// age is known only of the source.
+	age age
 }
 
 // connect connects to one of e's URLs and logs in. The attempt number selects the URL, so that each retry goes to the
 // next member. The dial options are for tests.
 func connect(ctx context.Context, e Endpoint, attempt int, options ...grpc.DialOption) (*cluster, error) {
+	c, err := logIn(ctx, e, attempt, options)
+	for _, spare := range e.spare {
+		if !isRefusal(err) && !isEtcdError(err, auth.ErrUnconfirmed) {
+			break
+		}
+		e.User = spare.User
+		e.Password = spare.Password
+		c, err = logIn(ctx, e, attempt, options)
+	}
+	return c, err
+}
+
+func logIn(ctx context.Context, e Endpoint, attempt int, options []grpc.DialOption) (*cluster, error) {
 	if len(e.URLs) == 0 {
 		return nil, errors.New("no endpoint specified")
 	}
@@ -105,7 +132,6 @@ func connect(ctx context.Context, e Endpoint, attempt int, options ...grpc.DialO
 	options = append(options, login.Options()...)
 	options = append(options,
 		grpc.WithTransportCredentials(transport),
-		advisor.Option(),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
 		grpc.WithChainUnaryInterceptor(retryOnTimeout),
 		grpc.WithDisableServiceConfig(), // It would cost a second lookup.
@@ -119,6 +145,8 @@ func connect(ctx context.Context, e Endpoint, attempt int, options ...grpc.DialO
 	if e.dial != nil {
 		target = "passthrough:///" + target
 		options = append(options, grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return e.dial(ctx) }))
+	} else {
+		options = append(options, advisor.Option())
 	}
 	conn, err := grpc.NewClient(target, options...)
 	if err != nil {
@@ -195,18 +223,18 @@ func (c *cluster) head(ctx context.Context) (*pb.ResponseHeader, error) {
 	return r.GetHeader(), err
 }
 
-// isPebbledash reports whether the cluster runs Pebbledash. It calls the Migration service to find out. Even a
-// permission error shows that the service exists.
-func (c *cluster) isPebbledash(ctx context.Context) (bool, error) {
-	_, err := c.migration.Status(ctx, &migrationpb.StatusRequest{})
-	switch status.Code(err) {
-	case codes.OK, codes.PermissionDenied:
-		return true, nil
-	case codes.Unimplemented:
-		return false, nil
-	default:
-		return false, err
+func (c *cluster) status(ctx context.Context) (*pb.StatusResponse, error) {
+	return c.maintenance.Status(ctx, &pb.StatusRequest{})
+}
+
+// findProduct sets c.runsPebbledash. It calls the Migration service to find out, which also tells the member's process.
+func (c *cluster) findProduct(ctx context.Context) (processID uint64, err error) {
+	st, err := c.migration.Status(ctx, &migrationpb.StatusRequest{})
+	if status.Code(err) == codes.Unimplemented {
+		return 0, nil
 	}
+	c.runsPebbledash = true
+	return st.GetProcessId(), err
 }
 
 // leases returns the ids of all leases.
@@ -239,6 +267,7 @@ func (c *cluster) ttl(ctx context.Context, id int64) (int64, error) {
 const maxLeaseLookups = 64
 
 // ttls returns the result of [cluster.ttl] for each lease. Each lease needs its own RPC, so the RPCs run concurrently.
+// After an error, the TTLs that are unknown are 0.
 func (c *cluster) ttls(ctx context.Context, ids []int64) ([]int64, error) {
 	ttls := make([]int64, len(ids))
 	lookups, ctx := errgroup.WithContext(ctx)
@@ -253,15 +282,21 @@ func (c *cluster) ttls(ctx context.Context, ids []int64) ([]int64, error) {
 	return ttls, lookups.Wait()
 }
 
-// watchAll watches all keys with the options of r. It returns once the watch is created.
-func (c *cluster) watchAll(ctx context.Context, r *pb.WatchCreateRequest) (pb.Watch_WatchClient, error) {
-	w, err := c.watch.Watch(ctx)
+// openWatch asks for a watch, and does not wait for the answer.
+func (c *cluster) openWatch(ctx context.Context, r *pb.WatchCreateRequest, options ...grpc.CallOption) (pb.Watch_WatchClient, error) {
+	w, err := c.watch.Watch(ctx, options...)
 	if err != nil {
 		return nil, err
 	}
+	return w, w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}})
+}
+
+// watchAll watches all keys with the options of r. It returns once the watch is created.
+func (c *cluster) watchAll(ctx context.Context, r *pb.WatchCreateRequest, options ...grpc.CallOption) (pb.Watch_WatchClient, error) {
 	r.Key = []byte{0}
 	r.RangeEnd = []byte{0}
-	if err := w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}); err != nil {
+	w, err := c.openWatch(ctx, r, options...)
+	if err != nil {
 		return nil, err
 	}
 	created, err := w.Recv()
@@ -279,26 +314,36 @@ func (c *cluster) compacted(ctx context.Context, revision int64) (int64, error) 
 	if !isCompacted(err) {
 		return 0, err
 	}
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := context.WithTimeout(ctx, responseTimeout)
 	defer cancel()
-	w, err := c.watch.Watch(ctx)
-	if err != nil {
-		return 0, err
-	}
-	err = w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{
-		CreateRequest: &pb.WatchCreateRequest{Key: []byte{0}, StartRevision: revision},
-	}})
+	w, err := c.openWatch(ctx, &pb.WatchCreateRequest{Key: []byte{0}, StartRevision: revision})
 	for err == nil {
 		var r *pb.WatchResponse
-		if r, err = w.Recv(); err == nil && r.Canceled {
+		if r, err = w.Recv(); r.GetCompactRevision() > 0 {
 			return r.CompactRevision, nil
 		}
+		err = cmp.Or(err, watchError(r))
 	}
 	return 0, err
 }
 
-func isCompacted(err error) bool {
-	return status.Code(err) == codes.OutOfRange && status.Convert(err).Message() == rpctypes.ErrorDesc(rpctypes.ErrGRPCCompacted)
+func isCompacted(err error) bool { return isEtcdError(err, rpctypes.ErrGRPCCompacted) }
+
+// isEtcdError reports whether err wraps one of the given errors of a cluster. It compares only the texts, without their
+// prefixes, because proxies and the Maintenance service of etcd 3.5 change the code and the prefix.
+func isEtcdError(err error, kinds ...error) bool {
+	text := func(err error) string {
+		_, rest, _ := strings.Cut(status.Convert(err).Message(), ": ")
+		return rest
+	}
+	got, ok := errors.AsType[statusError](err)
+	return ok && slices.ContainsFunc(kinds, func(kind error) bool { return text(kind) == text(got) })
+}
+
+// A statusError is an error of a gRPC call.
+type statusError interface {
+	error
+	GRPCStatus() *status.Status
 }
 
 // The number of keys that one request lists at the destination, without and with their values.

@@ -19,6 +19,10 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/testing/ports"
 )
 
+func testConfig() Config {
+	return Config{Clock: clock.Real{}, Report: func(Progress) {}, session: newSession(command{})}
+}
+
 // hungMember accepts a request for a snapshot, and sends nothing.
 type hungMember struct {
 	pb.MaintenanceClient
@@ -28,6 +32,10 @@ type hungMember struct {
 
 func (h hungMember) Snapshot(ctx context.Context, _ *pb.SnapshotRequest, _ ...grpc.CallOption) (pb.Maintenance_SnapshotClient, error) {
 	return hungMember{done: ctx.Done()}, nil
+}
+
+func (hungMember) Status(context.Context, *pb.StatusRequest, ...grpc.CallOption) (*pb.StatusResponse, error) {
+	return &pb.StatusResponse{}, nil
 }
 
 func (h hungMember) Recv() (*pb.SnapshotResponse, error) {
@@ -48,7 +56,7 @@ func TestHungMember(t *testing.T) {
 			require.True(t, isTransient(retryOnTimeout(t.Context(), method, nil, nil, nil, hang)))
 			require.Equal(t, limit, time.Since(began))
 		}
-		m := migration{src: &cluster{maintenance: hungMember{}}}
+		m := migration{cfg: testConfig(), src: &cluster{maintenance: hungMember{}}}
 		require.True(t, isTransient(m.fetch(t.Context(), path, nil)))
 	})
 }

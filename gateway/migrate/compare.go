@@ -2,6 +2,7 @@ package migrate
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -73,7 +74,7 @@ func sameCompaction(a, b int64) bool { return max(a, 1) == max(b, 1) }
 
 // hashSnapshot downloads a snapshot of the source cluster, and computes HashKV from that file.
 func (m *migration) hashSnapshot(ctx context.Context, revision, compacted int64) (uint32, error) {
-	return readSnapshot(ctx, m, func(file *snapshot.File) (uint32, error) {
+	return readSnapshot(ctx, m, m.cfg.Report, func(file *snapshot.File) (uint32, error) {
 		now, _, err := file.Compacted()
 		if err != nil {
 			return 0, err
@@ -110,8 +111,11 @@ func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.Ha
 	return r, err
 }
 
-// compareLeases checks that the destination has every lease of the source, and returns the source's lease count.
-func (m *migration) compareLeases(ctx context.Context) (int, error) {
+var errOtherTTL = errors.New("the leases differ")
+
+// compareLeases checks that the destination has every lease of the source, and returns the source's lease count. With
+// mayLack, it only compares the TTLs of those that both have.
+func (m *migration) compareLeases(ctx context.Context, mayLack bool) (int, error) {
 	// Ignore leases that only the destination has. They have just ended at the source, and will end at the
 	// destination too.
 	leases, err := m.src.leases(ctx)
@@ -130,8 +134,8 @@ func (m *migration) compareLeases(ctx context.Context) (int, error) {
 		return 0, fmt.Errorf("source: %w", err)
 	}
 	for i, id := range ids {
-		if srcTTLs[i] > 0 && srcTTLs[i] != dstTTLs[i] {
-			return len(ids), fmt.Errorf("%w (lease %x was granted for %d s at the source, but for %d s at the destination)", ErrSourceWritten, id, srcTTLs[i], dstTTLs[i])
+		if srcTTLs[i] > 0 && srcTTLs[i] != dstTTLs[i] && (dstTTLs[i] > 0 || !mayLack) {
+			return len(ids), fmt.Errorf("%w: lease %x was granted for %d s at the source, but for %d s at the destination", errOtherTTL, id, srcTTLs[i], dstTTLs[i])
 		}
 	}
 	return len(ids), nil

@@ -40,13 +40,12 @@ func TestLeaseLookupsRunConcurrently(t *testing.T) {
 			return id, nil
 		})
 		m := &migration{source: &migrationpb.Source{}, src: c, dst: c}
-		m.batch = &batch{m: m, sentLeases: map[int64]bool{}}
-		m.batch.begin()
+		m.batch = newBatch(m, nil, 1)
 		done := make(chan error, 1)
 		go func() {
 			err := m.followLeases(t.Context(), true)
 			if err == nil {
-				_, err = m.compareLeases(t.Context())
+				_, err = m.compareLeases(t.Context(), false)
 			}
 			done <- err
 		}()
@@ -87,12 +86,12 @@ func TestCompareLeases(t *testing.T) {
 	}{
 		"equal":               {with(60, nil), with(60, nil), nil},
 		"ended at the source": {with(ended, nil), with(60, nil), nil},
-		"not copied":          {with(60, nil), with(ended, nil), ErrSourceWritten},
-		"another TTL":         {with(60, nil), with(61, nil), ErrSourceWritten},
+		"not copied":          {with(60, nil), with(ended, nil), errOtherTTL},
+		"another TTL":         {with(60, nil), with(61, nil), errOtherTTL},
 		"failed lookup":       {with(0, errStreamTimeout), with(60, nil), errStreamTimeout},
 	} {
 		m := &migration{src: c.src, dst: c.dst}
-		_, err := m.compareLeases(t.Context())
+		_, err := m.compareLeases(t.Context(), false)
 		require.ErrorIs(t, err, c.want, name)
 	}
 }

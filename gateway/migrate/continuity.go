@@ -1,93 +1,224 @@
 package migrate
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"hash/crc32"
-	"hash/fnv"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/sync/errgroup"
 
+	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A restored source may keep its cluster ID, and pass the destination's revision again before the migration sees it. So a
-// migration that resumes compares what both have: here if it resumes from a watch, and in findGap if from a snapshot.
+// A restored source may keep its cluster ID, and pass the destination's revision again before the migration sees it. A
+// proxy even keeps the watch open meanwhile. So the migration remembers its last changes, the witnesses, and reads them
+// back from the source: when it resumes, at each poll, after each pause of the watch, and before it copies users. If the
+// source has compacted them, findGap compares all keys with a snapshot.
 
-// overlapRevisions is how many of the destination's last revisions are compared with the source's. After a restore the
-// source has other changes at the last of them, or else has repeated them all.
-const overlapRevisions = 16
+const (
+	// maxWitnesses is the number of revisions that are read back at a resumption. After a restore the source has other
+	// changes at the last of them, or else has repeated them all.
+	maxWitnesses = 16
+	// fewWitnesses is the number for the checks that are frequent.
+	fewWitnesses = 4
+	// maxWitnessBytes is the size of the largest value that is read back.
+	maxWitnessBytes = 32 << 10
+	// minRestoreTime is the least time that a watch is silent while its source is restored.
+	minRestoreTime = 500 * time.Millisecond
+	// minRaise is more revisions than a Pebbledash can have written while the destination was away.
+	minRaise = 1 << 40
+)
 
-// errUnproven means that only a snapshot can show whether the source continues the destination's data.
-const errUnproven = transientError("the source has compacted the destination's last revision")
+// errRestored means that the source has lost changes that were already copied to the destination.
+var errRestored = errors.New("the source cluster was restored or replaced")
 
-// A keyVersion identifies a version of a key.
-type keyVersion struct {
+// errOtherCluster is the errRestored of a source that has another cluster ID.
+var errOtherCluster = fmt.Errorf("%w", errRestored)
+
+func otherClusterError(was, is uint64) error {
+	return fmt.Errorf("the source was cluster %s, and is now %s: %w", member.FormatID(was), member.FormatID(is), errOtherCluster)
+}
+
+func behindError(source, destination int64) error {
+	return fmt.Errorf("the source is at revision %d, behind the destination at %d: %w", source, destination, errRestored)
+}
+
+// errOtherSource means that the source's address has come to lead elsewhere. The next attempt finds out where.
+const errOtherSource = transientError("the source has gone back, or is another cluster")
+
+// A witness is the last change of a revision.
+type witness struct {
 	revision int64
-	checksum uint32
+	kv       *mvccpb.KeyValue
+	// isDeletion is set if the change has deleted its key.
+	isDeletion bool
+	// hasPut is set if the revision has written any key.
+	hasPut bool
 }
 
-func versionOf(revision int64, value []byte) keyVersion {
-	return keyVersion{revision, crc32.ChecksumIEEE(value)}
+// witnesses holds the latest witnesses, oldest first. It is safe for concurrent use.
+type witnesses struct {
+	mu  sync.Mutex
+	all []witness
 }
 
-// checkContinuity returns errRestored unless the source has had the destination's last changes.
-func (m *migration) checkContinuity(ctx context.Context) error {
-	last := m.batch.lastAcked
-	compacted, err := m.src.compacted(ctx, m.compacted)
-	if err != nil {
-		return fmt.Errorf("source: %w", err)
+func (ws *witnesses) add(revision int64, kv *mvccpb.KeyValue, isDeletion bool) {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	w := witness{revision: revision, kv: kv, isDeletion: isDeletion, hasPut: !isDeletion}
+	switch n := len(ws.all); {
+	case n > 0 && ws.all[n-1].revision == revision:
+		w.hasPut = w.hasPut || ws.all[n-1].hasPut
+		ws.all = ws.all[:n-1]
+	case n == maxWitnesses:
+		ws.all = slices.Delete(ws.all, 0, 1)
 	}
-	m.compacted = max(m.compacted, compacted)
-	isEqual := false
-	if first := max(last-overlapRevisions, mvcc.FirstRevision) + 1; first > max(m.compacted, m.sentCompacted) {
-		isEqual, err = m.compareEvents(ctx, first, last)
-	} else {
-		isEqual, err = m.compareHashes(ctx, last)
+	ws.all = append(ws.all, w)
+}
+
+func (ws *witnesses) last(n int) []witness {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	return slices.Clone(ws.all[max(len(ws.all)-n, 0):])
+}
+
+// readBack returns errRestored unless the cluster has had the witness's change.
+func (c *cluster) readBack(ctx context.Context, w witness) error {
+	// The reads are linearizable, because grpc-proxy answers others from a cache. They are no transaction, because that can
+	// raise etcd's alarm NOSPACE.
+	hasValue := len(w.kv.Value) <= maxWitnessBytes
+	r, err := c.kv.Range(ctx, &pb.RangeRequest{Key: w.kv.Key, Revision: w.revision, KeysOnly: w.isDeletion || !hasValue})
+	isSame := len(r.GetKvs()) == 0
+	switch {
+	case err != nil:
+	case !w.isDeletion:
+		isSame = slices.ContainsFunc(r.Kvs, func(kv *mvccpb.KeyValue) bool {
+			return kv.ModRevision == w.revision && kv.Version == w.kv.Version && kv.CreateRevision == w.kv.CreateRevision &&
+				(!hasValue || (kv.Lease == w.kv.Lease && bytes.Equal(kv.Value, w.kv.Value)))
+		})
+	case isSame && !w.hasPut:
+		r, err = c.kv.Range(ctx, &pb.RangeRequest{Key: w.kv.Key, Revision: w.revision - 1, CountOnly: true})
+		isSame = r.GetCount() == 1
 	}
-	if err == nil && !isEqual {
-		err = fmt.Errorf("the source has other changes up to revision %d than the destination: %w", last, errRestored)
+	if isEtcdError(err, rpctypes.ErrGRPCFutureRev) || (err == nil && !isSame) {
+		return fmt.Errorf("the source has other changes up to revision %d than the destination: %w", w.revision, errRestored)
 	}
 	return err
 }
 
-// compareEvents reports whether both clusters have the same changes in a range of revisions.
-func (m *migration) compareEvents(ctx context.Context, first, last int64) (bool, error) {
-	sum := func(c *cluster) (uint64, error) {
-		h := fnv.New64a()
-		err := m.eachEvent(ctx, c, &pb.WatchCreateRequest{StartRevision: first}, last, func(e *mvccpb.Event) error {
-			if kv := e.Kv; kv.ModRevision <= last {
-				_, _ = fmt.Fprintf(h, "%v %q %d %d %v\n", e.Type, kv.Key, kv.Version, kv.Lease, versionOf(kv.ModRevision, kv.Value))
+// checkSource returns the source's current header. It fails if the source is another cluster, or contradicts a witness.
+// isProven is false if the source has compacted too many of them.
+func (m *migration) checkSource(ctx context.Context, all []witness) (head *pb.ResponseHeader, isProven bool, err error) {
+	if head, err = m.src.head(ctx); err != nil {
+		return nil, false, err
+	}
+	if head.ClusterId != m.source.ClusterId {
+		return nil, false, errOtherSource
+	}
+	var hasPut, hasCompacted atomic.Bool
+	reads, ctx := errgroup.WithContext(ctx)
+	for _, w := range all {
+		reads.Go(func() error {
+			err := m.src.readBack(ctx, w)
+			if isCompacted(err) {
+				hasCompacted.Store(true)
+				return nil
+			}
+			if !w.isDeletion {
+				hasPut.Store(true)
+			}
+			return err
+		})
+	}
+	err = reads.Wait()
+	return head, err == nil && (hasPut.Load() || (len(all) > 0 && !hasCompacted.Load())), err
+}
+
+// checkResumption returns errRestored if the source does not continue the destination's data. If isProven is false, only a
+// snapshot can tell.
+func (m *migration) checkResumption(ctx context.Context, dst *migrationpb.StatusResponse, src *pb.StatusResponse) (isProven bool, err error) {
+	last := dst.GetHeader().GetRevision()
+	if m.head < last {
+		return false, behindError(m.head, last)
+	}
+	if seen := copiedCompaction(dst); max(m.compacted, mvcc.FirstRevision) < seen {
+		return false, fmt.Errorf("the source had compacted revision %d, and now has not: %w", seen, errRestored)
+	}
+	if last == mvcc.FirstRevision {
+		return false, nil
+	}
+	// A restore that raises the revision would look like a gap. But each of etcd's revisions needs an entry of its log.
+	if missed := m.head - last; missed > minRaise || (!m.src.runsPebbledash && uint64(missed) > src.RaftIndex) {
+		return false, fmt.Errorf("the source has jumped from revision %d to %d: %w", last, m.head, errRestored)
+	}
+	if last >= m.compacted {
+		first := max(last-maxWitnesses+1, dst.CompactRevision, mvcc.FirstRevision+1)
+		err := m.eachEvent(ctx, m.dst, &pb.WatchCreateRequest{StartRevision: first}, last, func(e *mvccpb.Event) error {
+			if e.Kv.ModRevision <= last {
+				m.witnesses.add(e.Kv.ModRevision, e.Kv, e.Type == mvccpb.Event_DELETE)
 			}
 			return nil
 		})
-		return h.Sum64(), err
+		if err != nil {
+			return false, fmt.Errorf("destination: %w", err)
+		}
+		if _, isProven, err = m.checkSource(ctx, m.witnesses.last(maxWitnesses)); err != nil || isProven {
+			return isProven, err
+		}
 	}
-	want, err := sum(m.src)
-	if err != nil {
-		return false, fmt.Errorf("source: %w", err)
+	hasNewLog, err := m.hasNewLog(ctx, src)
+	if hasNewLog {
+		err = fmt.Errorf("the source has begun a new log, and has compacted revision %d: %w", last, errRestored)
 	}
-	got, err := sum(m.dst)
-	if err != nil {
-		return false, fmt.Errorf("destination: %w", err)
-	}
-	return got == want, nil
+	return false, err
 }
 
-// compareHashes is like compareEvents for revisions that the source has compacted. It costs the source a scan of its data.
-func (m *migration) compareHashes(ctx context.Context, revision int64) (bool, error) {
-	if revision <= m.compacted && revision != m.head {
-		return false, errUnproven
+// hasNewLog reports whether the source is an etcd whose log is shorter than it was. That takes a restore.
+func (m *migration) hasNewLog(ctx context.Context, st *pb.StatusResponse) (bool, error) {
+	known := m.cfg.session.currentMarks().RaftIndex
+	if m.src.runsPebbledash || st.RaftIndex >= known {
+		return false, nil
 	}
-	m.forwardCompaction()
-	if err := m.batch.drain(); err != nil {
-		return false, err
+	// A member that merely lags has caught up when it answers a read. Behind a proxy, another one may answer.
+	head, err := m.src.head(ctx)
+	if err == nil {
+		st, err = m.src.status(ctx)
 	}
-	got, want, err := m.hashBoth(ctx, revision, m.compacted)
-	if errors.Is(err, errCompactedDuringCompare) {
-		return false, errUnproven
+	return err == nil && st.GetHeader().GetMemberId() == head.MemberId && st.RaftIndex < known, err
+}
+
+// checkAfterPause is called with each response of the watch, before its changes are stored. If the watch was silent for long
+// enough, it checks that they continue the earlier ones.
+func (m *migration) checkAfterPause(ctx context.Context, r *pb.WatchResponse, arrival time.Time) error {
+	m.hasPaused = m.hasPaused || arrival.Sub(m.lastArrival) >= minRestoreTime
+	m.lastArrival = arrival
+	if n := len(r.Events); !m.hasPaused || n == 0 || r.Events[n-1].Kv.ModRevision <= m.batch.lastAdded {
+		return nil
 	}
-	return got.GetHash() == want.GetHash(), err
+	m.hasPaused = false
+	if m.unchecked != nil {
+		return nil // The source has not answered the last check.
+	}
+	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
+	defer cancel()
+	before := m.witnesses.last(fewWitnesses)
+	_, _, err := m.checkSource(ctx, before)
+	if errors.Is(err, errRestored) || errors.Is(err, errOtherSource) {
+		return err
+	}
+	if err != nil {
+		// These may be the last changes of a source that has died, so they are stored. The next poll repeats the check.
+		m.unchecked = before
+	}
+	return nil
 }

@@ -1,33 +1,39 @@
 // Package migrate moves a running etcd or Pebbledash cluster into another running Pebbledash cluster. The
-// destination mirrors the source until the clients switch over.
+// destination follows the source until the clients switch over.
 //
 // The package is a client of both clusters:
 //
 //  1. It watches all keys of the source, and writes the events to a file (the spool), because the
 //     source may compact them before they are needed.
-//  2. It takes a snapshot of the source. The destination replays the snapshot, and stores each version of a
+//  2. It takes a snapshot of the source. The destination gets the snapshot's users, and then stores each version of a
 //     key at its original revision.
-//  3. It sends the spooled events to the destination. It also polls the source for leases and compactions, which
+//  3. It sends the spooled events to the destination. It also polls the source for leases, compactions and users, which
 //     produce no events.
 //  4. At the end it compares the hashes of both clusters ([Finish]).
 //
 // After a restart, a migration resumes at the destination's revision, with an empty spool. It reuses an already
-// downloaded snapshot if possible. If the source has compacted the needed revisions, the migration catches up from a
-// new snapshot (gap.go).
+// downloaded snapshot if possible. If it is far behind (watch.go), or the source has compacted the needed revisions
+// (gap.go), it catches up from a new snapshot.
 //
 // The destination skips changes that it already has. So two processes can safely work on the same migration. For
 // example, one can call [Finish] while the other is in [Run].
 //
+// # Invariants
+//
+//  1. Nothing is written at the source. Nothing costs it more than a watch that is up to date, a little polling, or a
+//     snapshot that is read as fast as it comes. docs/mirror.md lists the calls.
+//  2. The copy changes only while the source continues it (continuity.go).
+//  3. The destination admits nobody whom the source is known to refuse (user_copier.go).
+//
 // # Mirrors
 //
-// A [Mirror] runs steps 1 to 3 inside the destination's process, for "pebbledash mirror". It also copies the users, and
-// no error ends it. Its invariants:
+// A [Mirror] runs steps 1 to 3 inside the destination's process, for "pebbledash mirror". No error ends it, and errors
+// make it wait longer. It adds these invariants:
 //
-//  1. It writes nothing at the source. Errors make it wait longer.
-//  2. It changes the copy only after it has checked that the source continues it (continuity.go). Otherwise it sets the
-//     copy aside, and begins a new one.
-//  3. The member serves no keys while they are in a state that the source has never had.
-//  4. A promotion raises and compacts the revision before the member serves a client. The mirror then never follows again.
+//  4. It gives up a readable copy only on request ([Mirror.Reset]).
+//  5. The member serves no keys while they are in a state that the source has never had.
+//  6. Only a refused connection, or a person, declares the source gone. A promotion raises and compacts the revision
+//     before the member serves a client. The mirror then never follows again.
 //
 // Setting aside and promoting take the same three steps: a note in the file MIRROR, a restart of the process, and the
 // work at its start. So a crash at any moment only repeats the work.
@@ -40,19 +46,28 @@
 // # Files
 //
 //	migration.go    Run and Config; how a migration begins or resumes
+//	host.go         what differs between a command and a mirror
+//	session.go      what the attempts of one process share
 //	retry.go        one attempt, the loop of attempts, and which errors are transient
-//	follow.go       the main loop, which mirrors watched changes, leases and compactions
+//	follow.go       the main loop, which copies watched changes and compactions
+//	leases.go       following the source's leases
 //	progress.go     phases and progress reports
 //	cluster.go      the connection to the source or the destination, and simple calls on it
-//	spool.go        the watch of the source, and its queue on disk
-//	snapshot.go     download and replay of the source's snapshot; the lock on the work directory
+//	version.go      whether the source has members of etcd 3.4
+//	identify.go     which store serves at a URL
+//	watch.go        the watch of the source, and how far behind it may be
+//	spool.go        the watch's queue on disk
+//	download.go     the download of a snapshot
+//	snapshot.go     its replay; the lock on the work directory
+//	pacer.go        the limits on the rate of a replay, and on the use of the disk
 //	batch.go        batches of revisions and leases for the destination
 //	gap.go          reconstruction of deletions lost to the source's compaction
-//	continuity.go   the check that a source was not restored
+//	continuity.go   the checks that a source was not restored
+//	user_copier.go  following the source's users and alarms
+//	users.go        reading them, and the source's refusals
 //	sightings.go    tells the destination which times it has seen
 //	purges.go       the source's purges, and what a purge at the destination changes
 //	finish.go       Finish: the steps that end a migration
-//	users.go        reading the source's users and roles
 //	compare.go      comparison of both clusters' hashes and leases
 //	write_guard.go  detection and counting of late client writes at the source
 //	status.go       Status and Abort, which try the destination's members until one answers
@@ -62,13 +77,17 @@
 //	mirror.go          Mirror: its start and its end
 //	mirror_admit.go    the certificates that a mirror admits
 //	mirror_dir.go      a mirror's data directory, the file MIRROR, and earlier copies
-//	mirror_source.go   the rounds of attempts; the source's users and members
-//	mirror_pacer.go    the limits on snapshots and on the use of the disk
+//	mirror_source.go   the rounds of attempts
+//	mirror_host.go     what the attempts ask and tell a mirror
+//	mirror_members.go  the source's URLs
 //	mirror_status.go   position, lag and errors
-//	mirror_metrics.go  the same as metrics
+//	mirror_problem.go  what is wrong, and what to do, in words
+//	mirror_metrics.go  the status as metrics
 //	mirror_compare.go  comparisons with the source
-//	mirror_promote.go  the promotion, and the check that the source is gone
+//	mirror_reset.go    when a copy is set aside
+//	mirror_promote.go  the promotion
+//	mirror_rivals.go   the checks that the source is gone, before and after it
 //
-// In the destination, package migrationsvc accepts or refuses each batch, and storage/evaluate evaluates it as a
-// Mirror request.
+// In the destination, package migrationsvc accepts or refuses each batch, and storage/evaluate evaluates it as an
+// Import request.
 package migrate

@@ -31,8 +31,8 @@ type FinishResult struct {
 	UsersCopied bool
 	// UsersChanged is true if the source's users or roles have changed since they were copied.
 	UsersChanged bool
-	// authRevision is the source's auth revision when the users were copied.
-	authRevision uint64
+	// authVersion is that of the users that were copied.
+	authVersion authVersion
 	// finishRequested is set once the destination has been asked to finish.
 	finishRequested bool
 }
@@ -42,6 +42,10 @@ type FinishResult struct {
 // It fails if the clusters differ or the destination has no room. Unless force is set, it also fails if a client writes
 // to the source meanwhile. A lease expiry does not count as a write.
 func Finish(ctx context.Context, cfg Config, force bool) (done FinishResult, err error) {
+	if cfg, err = cfg.forCommand(ctx); err != nil {
+		return done, err
+	}
+	cfg.session.isUrgent = true
 	st, err := Status(ctx, cfg.To)
 	if err != nil {
 		return done, fmt.Errorf("destination: %w", err)
@@ -59,12 +63,12 @@ func Finish(ctx context.Context, cfg Config, force bool) (done FinishResult, err
 		return done, err
 	}
 	// A client may have written to the source since the last check.
-	err = checkSource(ctx, cfg, done.Revision, func(ctx context.Context, m *migration) (err error) {
+	err = checkFinished(ctx, cfg, done.Revision, func(ctx context.Context, m *migration) (err error) {
 		if done.LostRevisions, err = m.countLost(ctx, done.Revision); err != nil {
 			return err
 		}
-		revision, err := m.authRevision(ctx)
-		done.UsersChanged = revision != done.authRevision
+		now, err := m.src.authVersion(ctx)
+		done.UsersChanged = now != done.authVersion
 		return err
 	})
 	return done, err
@@ -76,7 +80,7 @@ func notRunningError(ctx context.Context, cfg Config, st *migrationpb.StatusResp
 	if st.FinishedRevision == 0 {
 		return reason
 	}
-	err := checkSource(ctx, cfg, st.FinishedRevision, func(ctx context.Context, m *migration) error {
+	err := checkFinished(ctx, cfg, st.FinishedRevision, func(ctx context.Context, m *migration) error {
 		err := m.checkNotFinished(ctx, st)
 		if errors.Is(err, ErrFinished) {
 			reason, err = err, nil
@@ -86,9 +90,9 @@ func notRunningError(ctx context.Context, cfg Config, st *migrationpb.StatusResp
 	return cmp.Or(err, reason)
 }
 
-// checkSource runs the callback against the source's members in turn, until one call succeeds. It tries each member
+// checkFinished runs the callback against the source's members in turn, until one call succeeds. It tries each member
 // only once, because the source may have been shut down permanently.
-func checkSource(ctx context.Context, cfg Config, revision int64, check func(context.Context, *migration) error) (failed error) {
+func checkFinished(ctx context.Context, cfg Config, revision int64, check func(context.Context, *migration) error) (failed error) {
 	for n := range cfg.From.URLs {
 		m, ctx, err := openSource(ctx, cfg, n)
 		if err == nil {
@@ -108,12 +112,12 @@ func (m *migration) finish(ctx context.Context, guard *writeGuard) (done FinishR
 		return done, err
 	}
 	// Fetching the users can be slow, so get it done before the time-critical steps below.
-	users, err := m.users(ctx)
+	users, err := m.finalUsers(ctx)
 	if err != nil {
 		return done, err
 	}
 	done.UsersCopied = len(users.rows) > 0
-	done.authRevision = users.revision
+	done.authVersion = users.authVersion
 	if err := guard.check(ctx, m); err != nil {
 		return done, err
 	}
@@ -121,7 +125,10 @@ func (m *migration) finish(ctx context.Context, guard *writeGuard) (done FinishR
 		return done, err
 	}
 	done.HashRevision = m.batch.lastAcked
-	if done.Leases, err = m.compareLeases(ctx); err != nil && (!guard.force || !errors.Is(err, ErrSourceWritten)) {
+	switch done.Leases, err = m.compareLeases(ctx, false); {
+	case errors.Is(err, errOtherTTL) && !guard.force:
+		return done, fmt.Errorf("%w (%w)", ErrSourceWritten, err)
+	case err != nil && !errors.Is(err, errOtherTTL):
 		return done, err
 	}
 	if done.Hash, done.Compacted, err = m.compareKeys(ctx, done.HashRevision); err != nil {
@@ -136,15 +143,32 @@ func (m *migration) finish(ctx context.Context, guard *writeGuard) (done FinishR
 	if err := noSpaceError(checkSpace(ctx, m.cfg.To)); err != nil {
 		return done, err
 	}
-	switch revision, err := m.authRevision(ctx); {
+	switch now, err := m.src.authVersion(ctx); {
 	case err != nil:
 		return done, err
-	case revision != users.revision:
+	case now != users.authVersion:
 		return done, ErrSourceWritten
 	}
 	done.finishRequested = true
 	done.Revision, err = m.end(ctx, guard, users.rows)
 	return done, err
+}
+
+// finalUsers reads the source's users from a snapshot, if it has any.
+func (m *migration) finalUsers(ctx context.Context) (u users, err error) {
+	before, err := m.src.authVersion(ctx)
+	if err != nil {
+		return u, fmt.Errorf("source: %w", err)
+	}
+	userNames, roleNames, err := m.src.names(ctx)
+	if err != nil {
+		return u, fmt.Errorf("source: %w", err)
+	}
+	if len(userNames)+len(roleNames) > 0 {
+		u, err = readSnapshot(ctx, m, m.cfg.Report, usersOfSnapshot)
+	}
+	u.authVersion = before
+	return u, err
 }
 
 // catchUp mirrors the changes up to a revision, and then mirrors the leases. If refreshTTLs is set, it also copies the

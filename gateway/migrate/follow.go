@@ -3,11 +3,14 @@ package migrate
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 )
@@ -17,21 +20,17 @@ const (
 	pollInterval = time.Second
 	// pollsPerCheck is the number of polls between two checks of the source's leases and compactions.
 	pollsPerCheck = 5
-	// batchInterval is the least time between two batches of a mirror. Each costs syncs, often of the source's disk.
-	batchInterval = 200 * time.Millisecond
+	// silenceTimeout is how long a member may leave all polls unanswered, before the next one is tried.
+	silenceTimeout = 30 * time.Second
 )
 
 // follow mirrors the watched changes until the destination reaches the given revision. Pass 0 to follow indefinitely.
 func (m *migration) follow(ctx context.Context, until int64) error {
 	ticker := m.cfg.Clock.NewTicker(pollInterval)
 	defer ticker.Stop()
-	var pollWanted <-chan struct{}
-	if m.cfg.mirror != nil {
-		pollWanted = m.cfg.mirror.pollWanted
-	}
 	for ticks := 0; ; {
 		began := m.cfg.Clock.Now()
-		err := m.copyWatched()
+		err := m.copyWatched(ctx)
 		if err != nil {
 			return err
 		}
@@ -42,38 +41,41 @@ func (m *migration) follow(ctx context.Context, until int64) error {
 		select {
 		case <-m.spool.readable:
 			m.linger(ctx, began)
-		case <-pollWanted:
+		case <-m.cfg.session.pollWanted:
 			m.linger(ctx, began)
 			err = m.poll(ctx)
 		case <-ticker.C():
 			err = m.poll(ctx)
-			if ticks++; err == nil && ticks%pollsPerCheck == 0 {
+			if ticks++; err == nil && ticks%pollsPerCheck == 0 && m.silentSince.IsZero() {
 				err = m.followLeasesAndCompactions(ctx)
 			}
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 		if err != nil {
-			_ = m.copyWatched() // The source may be gone for good, so store its last changes.
-			return err
+			return m.storeRest(ctx, err)
 		}
 	}
 }
 
-// linger makes a mirror wait until batchInterval has passed since the given time.
-func (m *migration) linger(ctx context.Context, since time.Time) {
-	if m.cfg.mirror != nil {
-		_ = sleep(ctx, m.cfg.Clock, batchInterval-m.cfg.Clock.Since(since)) // The next call notices if ctx has ended.
+// storeRest stores the changes that have arrived before err, because the source may be gone for good. It returns err.
+func (m *migration) storeRest(ctx context.Context, err error) error {
+	if !errors.Is(err, errRestored) && !errors.Is(err, errOtherSource) {
+		_ = m.copyWatched(ctx) // err is the cause of any further error.
 	}
+	return err
 }
 
-// errOtherSource means that the source's address has come to lead to another cluster, such as behind a proxy.
-const errOtherSource = transientError("the source has gone back, or is another cluster")
+// linger waits until the least time between two batches has passed since the given time.
+func (m *migration) linger(ctx context.Context, since time.Time) {
+	_ = sleep(ctx, m.cfg.Clock, m.cfg.session.batchInterval-m.cfg.Clock.Since(since)) // The next call notices if ctx has ended.
+}
 
 // errSilentWatch means that the source has changes, but its watch sends nothing.
 const errSilentWatch = transientError("the source's watch has stopped")
 
-// poll asks the source for its revision, and checks that the watch keeps up.
+// poll asks the source for its revision, and checks that it continues the destination's data, and that the watch keeps up.
+// It gives up soon on a source that is silent, because the spool may hold its last changes.
 func (m *migration) poll(ctx context.Context) error {
 	now := m.cfg.Clock.Now()
 	if m.batch.lastAcked >= m.head || m.lastProgress.IsZero() || m.spool.hasArrivalAfter(m.lastProgress) {
@@ -81,12 +83,24 @@ func (m *migration) poll(ctx context.Context) error {
 	} else if now.Sub(m.lastProgress) > responseTimeout {
 		return errSilentWatch
 	}
-	head, err := m.src.head(ctx)
+	silence := now.Sub(cmp.Or(m.silentSince, now))
+	bounded, cancel := context.WithTimeout(ctx, max(answerTimeout, silence))
+	defer cancel()
+	head, _, err := m.checkSource(bounded, append(m.witnesses.last(1), m.unchecked...))
+	if status.Code(err) == codes.DeadlineExceeded && m.cfg.Clock.Since(cmp.Or(m.silentSince, now)) < silenceTimeout {
+		m.silentSince = cmp.Or(m.silentSince, now)
+		return nil
+	}
 	if err != nil {
 		return fmt.Errorf("source: %w", err)
 	}
-	if head.ClusterId != m.source.ClusterId || head.Revision < m.batch.lastAcked {
+	m.silentSince = time.Time{}
+	m.unchecked = nil
+	if head.Revision < m.batch.lastAcked {
 		return errOtherSource
+	}
+	if m.src.isFarBehind(max(m.spool.newestRevision(), m.batch.lastAdded), head.Revision) {
+		return errFarBehind
 	}
 	if m.head = head.Revision; m.head == m.batch.lastAcked {
 		m.lag = 0 // Otherwise the delay of the last change would stand for as long as the source is idle.
@@ -94,7 +108,7 @@ func (m *migration) poll(ctx context.Context) error {
 	if err := m.sight(ctx, now, m.head); err != nil {
 		return err
 	}
-	m.cfg.mirror.sawHead(now, m.head)
+	m.cfg.session.sawHead(now, m.head)
 	if m.src.runsPebbledash && m.head > m.batch.lastAcked {
 		// Pebbledash may skip revision numbers, so m.head may have no event. In that case only a progress
 		// notification shows that the watch has reached m.head.
@@ -108,13 +122,16 @@ func (m *migration) poll(ctx context.Context) error {
 const errSkipped = transientError("the source's watch has skipped revisions")
 
 // copyWatched sends the source's queued watch events to the destination.
-func (m *migration) copyWatched() error {
+func (m *migration) copyWatched(ctx context.Context) error {
 	for {
 		r, arrival, err := m.spool.take()
 		if err != nil && !m.spool.hasEndedWith(err) {
 			return err
 		}
-		if r == nil {
+		if r != nil {
+			err = m.checkAfterPause(ctx, r, arrival)
+		}
+		if r == nil || err != nil {
 			// Store what has arrived, also if the watch has ended.
 			began := m.cfg.Clock.Now()
 			failed := m.batch.drain()
@@ -176,7 +193,7 @@ func (m *migration) followLeasesAndCompactions(ctx context.Context) error {
 	}
 	m.compacted = max(m.compacted, compacted)
 	m.forwardCompaction()
-	if err := m.followLeases(ctx, false); err != nil {
+	if err := m.followLeases(ctx, m.cfg.session.needsAllTTLs.Swap(false)); err != nil {
 		return err
 	}
 	return m.batch.drain()
@@ -189,46 +206,4 @@ func (m *migration) forwardCompaction() {
 		m.batch.next.CompactRevision = m.compacted
 		m.sentCompacted = m.compacted
 	}
-}
-
-// followLeases grants and revokes leases at the destination to match the source. If refreshTTLs is set, it also copies
-// the TTLs of leases that both clusters have.
-func (m *migration) followLeases(ctx context.Context, refreshTTLs bool) error {
-	dstLeases, err := m.dst.leases(ctx)
-	if err != nil {
-		return fmt.Errorf("destination: %w", err)
-	}
-	srcLeases, err := m.src.leases(ctx)
-	if err != nil {
-		return fmt.Errorf("source: %w", err)
-	}
-	var ids []int64
-	for id := range srcLeases {
-		// Normally, skip leases that the destination already has. With refreshTTLs, copy them anyway, in case a lease
-		// was revoked and then granted again with a different TTL.
-		if !dstLeases[id] || refreshTTLs {
-			ids = append(ids, id)
-		}
-	}
-	ttls, err := m.src.ttls(ctx, ids)
-	if err != nil {
-		return fmt.Errorf("source: %w", err)
-	}
-	for i, ttl := range ttls {
-		if ttl > 0 {
-			m.batch.grant(ids[i], ttl)
-		}
-		if err := m.batch.flushLeases(); err != nil {
-			return err
-		}
-	}
-	for id := range dstLeases {
-		if !srcLeases[id] {
-			m.batch.revoke(id)
-		}
-		if err := m.batch.flushLeases(); err != nil {
-			return err
-		}
-	}
-	return nil
 }

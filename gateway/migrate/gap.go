@@ -3,6 +3,7 @@ package migrate
 import (
 	"context"
 	"fmt"
+	"hash/crc32"
 	"slices"
 	"time"
 
@@ -15,6 +16,16 @@ import (
 // minDeletions is the default number of keys to delete at each revision of a [gap]. If the gap has too few revisions,
 // each revision deletes more keys.
 const minDeletions = 1000
+
+// A keyVersion identifies a version of a key.
+type keyVersion struct {
+	revision int64
+	checksum uint32
+}
+
+func versionOf(revision int64, value []byte) keyVersion {
+	return keyVersion{revision, crc32.ChecksumIEEE(value)}
+}
 
 // A gap is a range of revisions that the source compacted before the destination received them.
 //
@@ -42,14 +53,16 @@ type gap struct {
 // findGap returns the range of revisions that the source compacted before the destination received them. The range may
 // be empty. The result also lists the keys that the destination must delete, because the source's snapshot no longer
 // has them. It returns errRestored if the snapshot does not continue the destination's data. It changes nothing.
-func (m *migration) findGap(ctx context.Context, file *snapshot.File, compacted int64) (*gap, error) {
+//
+// isProven is set if the source is known to continue that data.
+func (m *migration) findGap(ctx context.Context, file *snapshot.File, compacted int64, isProven bool) (*gap, error) {
 	before, err := m.dst.head(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("destination: %w", err)
 	}
 	at := before.Revision
 	g := &gap{nextRev: at + 1, end: compacted}
-	if at == mvcc.FirstRevision || !m.isResuming {
+	if at == mvcc.FirstRevision || !m.isResuming || (isProven && compacted <= at) {
 		return g, nil
 	}
 	dstKeys, err := m.dst.keys(ctx, true)
@@ -74,7 +87,7 @@ func (m *migration) findGap(ctx context.Context, file *snapshot.File, compacted 
 		return nil, fmt.Errorf("destination: %w", err)
 	case now.Revision != at:
 		return nil, errOtherWriter
-	case max(last, compacted) < at && !m.src.runsPebbledash:
+	case max(last, compacted) < at && m.src != nil && !m.src.runsPebbledash:
 		return nil, errOldSnapshot
 	}
 	for key, v := range snapshotKeys {

@@ -96,6 +96,10 @@ func (m *tokenMember) Snapshot(_ *pb.SnapshotRequest, s pb.Maintenance_SnapshotS
 	return m.check(s.Context())
 }
 
+func (*tokenMember) Status(context.Context, *pb.StatusRequest) (*pb.StatusResponse, error) {
+	return &pb.StatusResponse{}, nil
+}
+
 // Watch reports an invalid token in a response, as etcd does.
 func (m *tokenMember) Watch(s pb.Watch_WatchServer) error {
 	if _, err := s.Recv(); err != nil {
@@ -134,7 +138,7 @@ func TestExpiredToken(t *testing.T) {
 	})
 	t.Run("snapshot", func(t *testing.T) {
 		_, c := startTokenMember(t, invalid, nil)
-		m := migration{src: c}
+		m := migration{cfg: testConfig(), src: c}
 		require.NoError(t, m.fetch(t.Context(), filepath.Join(t.TempDir(), "snapshot"), nil))
 	})
 	t.Run("the password has changed", func(t *testing.T) {

@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,8 +14,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 	"github.com/pebbledash/pebbledash/pkg/clock"
-	"github.com/pebbledash/pebbledash/storage/member"
-	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/auth"
 )
 
 // Config configures a migration.
@@ -28,20 +28,44 @@ type Config struct {
 	// OnRetry receives each error that causes a retry.
 	OnRetry func(error)
 
-	// mirror is nil unless a [Mirror] runs the migration.
-	mirror *Mirror
+	session *session
+	// stoppedBy, if set, is returned unless the source still has the destination's last changes.
+	stoppedBy error
 }
+
+// forCommand prepares the configuration of [Run] or [Finish].
+func (cfg Config) forCommand(ctx context.Context) (Config, error) {
+	cfg.session = newSession(command{})
+	// The destination gets the source's users. Until it has their latest change, either password may be the right one.
+	switch from := cfg.From; {
+	case from.User == "":
+	case cfg.To.User == "":
+		cfg.To.User = from.User
+		cfg.To.Password = from.Password
+		cfg.To.spare = []Endpoint{{}} // A certificate needs no login.
+	default:
+		cfg.To.spare = []Endpoint{from}
+	}
+	return cfg, cmp.Or(checkOneCluster(ctx, cfg.From, "--from"), checkOneCluster(ctx, cfg.To, "--to"))
+}
+
+// hasPassword reports whether the migration will be able to log in once the destination has the source's users.
+func (cfg Config) hasPassword() bool { return cfg.From.User != "" || cfg.To.User != "" }
 
 // migration holds the state of one migration attempt, including its connections to both clusters.
 type migration struct {
-	cfg      Config
-	src, dst *cluster
-	source   *migrationpb.Source
-	watch    pb.Watch_WatchClient
-	spool    *spool
-	batch    *batch
-	workers  sync.WaitGroup
-	cancel   context.CancelFunc
+	cfg       Config
+	src, dst  *cluster
+	source    *migrationpb.Source
+	watch     pb.Watch_WatchClient
+	spool     *spool
+	batch     *batch
+	workers   sync.WaitGroup
+	cancel    context.CancelCauseFunc
+	users     userCopier
+	witnesses witnesses
+	// sourceProcess is the source's migrationpb.StatusResponse.ProcessId, or 0.
+	sourceProcess uint64
 
 	// spaceWarning holds a warning if the destination is low on space, and is "" otherwise.
 	spaceWarning string
@@ -52,18 +76,24 @@ type migration struct {
 	lag           time.Duration
 	// lastProgress is the last poll at which the destination was in step, or the watch had sent something.
 	lastProgress time.Time
-	// needsSnapshot is set if this attempt must catch up from a snapshot of the source. See callsForSnapshot.
-	needsSnapshot bool
-	// quietIndex is the source's raft index at which a mirror has last found its users equal.
-	quietIndex uint64
-	// isWorkDirLocked is set while prepare holds the lock of the work directory.
-	isWorkDirLocked bool
+	// silentSince is when the first of the last polls has begun that the source has not answered, or zero.
+	silentSince time.Time
+	// lastArrival is when the last response that was taken from the spool had arrived.
+	lastArrival time.Time
+	// hasPaused is set from a pause of the watch until the next change.
+	hasPaused bool
+	// unchecked holds the witnesses from before a pause, if the source has not answered for them.
+	unchecked []witness
 	// isResuming is set if an earlier attempt has begun the migration.
 	isResuming bool
 }
 
-// Run mirrors the source until ctx ends or a permanent error occurs.
+// Run copies the source until ctx ends or a permanent error occurs.
 func Run(ctx context.Context, cfg Config) error {
+	cfg, err := cfg.forCommand(ctx)
+	if err != nil {
+		return err
+	}
 	return withRetries(ctx, cfg, func(ctx context.Context, m *migration) error { return m.follow(ctx, 0) })
 }
 
@@ -73,45 +103,49 @@ func (m *migration) prepare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	m.isWorkDirLocked = true
-	defer func() {
-		m.isWorkDirLocked = false
-		unlock()
-	}()
+	defer unlock()
 	if err := m.begin(ctx); err != nil {
 		return err
 	}
 	m.spaceWarning = checkSpace(ctx, m.cfg.To)
-	if err := m.cfg.mirror.beginFollowing(ctx, m); err != nil {
+	m.cfg.session.needsAllTTLs.Store(true)
+	if err := m.cfg.session.beginFollowing(ctx); err != nil {
 		return err
 	}
 	// The source may have advanced during a long copy.
 	if err := m.poll(ctx); err != nil {
-		_ = m.copyWatched() // The source may be gone for good, so store its last changes.
-		return err
+		return m.storeRest(ctx, err)
 	}
 	return m.follow(ctx, m.head)
 }
 
+// newMigration returns an attempt without connections, and its context.
+func newMigration(ctx context.Context, cfg Config) (*migration, context.Context) {
+	m := &migration{cfg: cfg}
+	m.users.m = m
+	ctx, m.cancel = context.WithCancelCause(ctx)
+	return m, ctx
+}
+
 // openSource connects to the source cluster. The result has no connection to the destination yet.
 func openSource(ctx context.Context, cfg Config, n int) (*migration, context.Context, error) {
-	m := &migration{cfg: cfg}
-	ctx, m.cancel = context.WithCancel(ctx)
+	m, ctx := newMigration(ctx, cfg)
 	if err := m.connectSource(ctx, n); err != nil {
 		m.close()
-		return nil, nil, fmt.Errorf("source: %w", err)
+		return nil, nil, fmt.Errorf("source: %w", markRefusal(err))
 	}
 	return m, ctx, nil
 }
 
 func (m *migration) connectSource(ctx context.Context, n int) (err error) {
+	// A proxy without a server behind it holds all calls.
+	ctx, cancel := context.WithTimeout(ctx, silenceTimeout)
+	defer cancel()
 	if m.src, err = connect(ctx, m.cfg.From, n); err != nil {
 		return err
 	}
-	if m.cfg.mirror != nil {
-		if err := m.src.checkSupported(ctx); err != nil {
-			return err
-		}
+	if m.src.age, err = m.src.findAge(ctx); err != nil {
+		return err
 	}
 	head, err := m.src.head(ctx)
 	if err != nil {
@@ -119,12 +153,28 @@ func (m *migration) connectSource(ctx context.Context, n int) (err error) {
 	}
 	m.head = head.Revision
 	m.source = &migrationpb.Source{ClusterId: head.ClusterId, Name: m.cfg.From.URLs[0]}
-	m.src.runsPebbledash, err = m.src.isPebbledash(ctx)
+	// Only an administrator may list the roles.
+	if _, err := m.src.auth.RoleList(ctx, &pb.AuthRoleListRequest{}); err != nil {
+		return err
+	}
+	m.sourceProcess, err = m.src.findProduct(ctx)
 	return err
 }
 
+func (m *migration) connectDestination(ctx context.Context, n int) error {
+	dst, st, err := askStatus(ctx, m.cfg.To, n)
+	if err != nil {
+		return fmt.Errorf("destination: %w", err)
+	}
+	m.dst = dst
+	m.dst.runsPebbledash = true
+	m.users.have = st.Users
+	m.users.isPassive = st.IsMirror && !m.cfg.To.isOwn()
+	return nil
+}
+
 func (m *migration) close() {
-	m.cancel()
+	m.cancel(nil)
 	m.workers.Wait()
 	for _, c := range []*cluster{m.src, m.dst} {
 		if c != nil {
@@ -146,22 +196,13 @@ func (m *migration) begin(ctx context.Context) error {
 	if err := m.checkNotFinished(ctx, st); err != nil {
 		return err
 	}
-	if s := m.cfg.mirror; s != nil {
-		if known := st.Source.GetClusterId(); known != 0 && known != m.source.ClusterId {
-			return fmt.Errorf("the source was cluster %s, and is now %s: %w", member.FormatID(known), member.FormatID(m.source.ClusterId), errOtherCluster)
-		}
-		// This member may be gone before the copy is done.
-		if err := s.learnMembers(ctx, m); err != nil {
-			return fmt.Errorf("source: %w", err)
-		}
-	} else if st.GetHeader().GetClusterId() == m.source.ClusterId {
-		return errors.New("the source and the destination have the same cluster ID; if they are different clusters, " +
-			"create the destination with another --initial-cluster-token")
+	if err := m.cfg.session.admit(ctx, m, st); err != nil {
+		return err
 	}
 	if m.isResuming = st.On && st.Source.GetClusterId() == m.source.ClusterId; m.isResuming {
 		err = m.resume(ctx, st)
 	} else {
-		err = m.copyNewSnapshot(ctx)
+		err = m.copyNewSnapshot(ctx, false)
 	}
 	if err != nil && !needsFreshStart(err) {
 		return err // The next attempt can continue with the downloaded snapshot.
@@ -175,64 +216,96 @@ func (m *migration) begin(ctx context.Context) error {
 // migration.
 func needsFreshStart(err error) bool {
 	return errors.Is(err, errTooLarge) || errors.Is(err, errRestored) || errors.Is(err, errRoutesMiss) ||
-		status.Code(err) == codes.FailedPrecondition
+		(status.Code(err) == codes.FailedPrecondition && !isEtcdError(err, auth.ErrOutdated))
 }
-
-// errRestored means that the source has lost changes that were already copied to the destination.
-var errRestored = errors.New("the source cluster was restored or replaced")
-
-// errOtherCluster is the errRestored of a source that has another cluster ID.
-var errOtherCluster = fmt.Errorf("%w", errRestored)
 
 // resume continues an earlier migration from the destination's status.
 func (m *migration) resume(ctx context.Context, st *migrationpb.StatusResponse) error {
 	dstRevision := st.GetHeader().GetRevision()
+	// The status comes last, so that its log has all the revisions.
+	var src *pb.StatusResponse
 	head, err := m.src.head(ctx)
 	if err == nil {
+		m.head = head.Revision
 		m.compacted, err = m.src.compacted(ctx, 0)
+	}
+	if err == nil {
+		src, err = m.src.status(ctx)
 	}
 	if err != nil {
 		return fmt.Errorf("source: %w", err)
 	}
-	if m.head = head.Revision; m.head < dstRevision {
-		return fmt.Errorf("the source is at revision %d, behind the destination at %d: %w", m.head, dstRevision, errRestored)
+	// A destination that admits nobody shows no witnesses either, except to its own process.
+	if st.Users.GetOutdated() && !st.IsMirror && m.head >= dstRevision {
+		if err := m.users.check(ctx); err != nil {
+			return err
+		}
 	}
-	if seen := copiedCompaction(st); max(m.compacted, mvcc.FirstRevision) < seen {
-		return fmt.Errorf("the source had compacted revision %d, and now has not: %w", seen, errRestored)
+	isProven, err := m.checkResumption(ctx, st, src)
+	if err != nil {
+		return err
+	}
+	if !isProven && m.cfg.stoppedBy != nil {
+		return m.cfg.stoppedBy
 	}
 	// Avoid a download if a saved snapshot or a watch can supply the missing revisions.
 	if file, last := m.openSavedSnapshot(ctx, dstRevision); file != nil {
 		// The source must still have all later changes.
-		if last >= m.compacted && last <= m.head && m.watchFrom(ctx, last+1) == nil {
-			if err := m.copySnapshot(ctx, file); err != nil {
+		if last >= m.compacted && last <= m.head && m.mayWatchAfter(last, src) && m.watchFrom(ctx, last+1) == nil {
+			if err := m.copySnapshot(ctx, file, false); err != nil {
 				return err
 			}
-			return m.checkContinuity(ctx)
+			_, _, err := m.checkSource(ctx, m.witnesses.last(maxWitnesses))
+			return err
 		}
 		_ = file.Close()
 	}
-	if m.needsSnapshot || dstRevision == mvcc.FirstRevision || dstRevision < m.compacted {
-		return m.copyNewSnapshot(ctx)
+	if !isProven || m.cfg.session.needsSnapshot.Load() || !m.mayWatchAfter(dstRevision, src) {
+		return m.copyNewSnapshot(ctx, isProven)
 	}
 	if err := m.watchFrom(ctx, dstRevision+1); err != nil {
 		return fmt.Errorf("source: %w", err)
 	}
-	if err := m.beginBatches(ctx, st.Base); err != nil {
+	if err := m.beginMigration(ctx, st.Base); err != nil {
 		return err
 	}
-	return m.checkContinuity(ctx)
+	return m.beginBatches(ctx)
 }
 
-// beginBatches opens the stream that sends changes to the destination. The stream continues from the
-// destination's current revision.
-func (m *migration) beginBatches(ctx context.Context, base int64) error {
-	st, err := m.dst.migration.Begin(ctx, &migrationpb.BeginRequest{Source: m.source, Base: base})
+// beginMigration makes the destination refuse its clients' writes. base is the source's compacted revision.
+func (m *migration) beginMigration(ctx context.Context, base int64) error {
+	if _, err := m.dst.migration.Begin(ctx, &migrationpb.BeginRequest{Source: m.source, Base: base}); err != nil {
+		return fmt.Errorf("destination: %w", err)
+	}
+	return nil
+}
+
+// beginBatches starts to follow the users, and opens the stream that sends changes to the destination. The stream continues
+// from the destination's current revision.
+func (m *migration) beginBatches(ctx context.Context) error {
+	if m.src != nil {
+		if err := m.users.start(ctx); err != nil {
+			return err
+		}
+	}
+	st, err := m.dst.migration.Status(ctx, &migrationpb.StatusRequest{})
 	if err != nil {
 		return fmt.Errorf("destination: %w", err)
 	}
+	leases, err := m.dst.leases(ctx)
+	if err != nil {
+		return fmt.Errorf("destination: %w", err)
+	}
+	stream, err := m.dst.migration.Mirror(ctx)
+	if err != nil {
+		return err
+	}
 	m.sentCompacted = st.CompactRevision
-	m.batch, err = m.newBatch(ctx, st.GetHeader().GetRevision())
-	return err
+	m.batch = newBatch(m, stream, st.GetHeader().GetRevision())
+	for id := range leases {
+		m.batch.sentTTLs[id] = 0
+	}
+	return nil
 }
 
 var errAborted = errors.New("the migration was aborted; the destination now accepts writes from clients")
@@ -256,5 +329,5 @@ func (m *migration) checkNotFinished(ctx context.Context, st *migrationpb.Status
 			"the destination is missing %d revision(s)",
 			ErrFinished, st.FinishedRevision, lostRevisions)
 	}
-	return fmt.Errorf("%w (final revision: %d); there is nothing left to mirror", ErrFinished, st.FinishedRevision)
+	return fmt.Errorf("%w (final revision: %d); there is nothing left to copy", ErrFinished, st.FinishedRevision)
 }

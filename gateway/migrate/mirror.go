@@ -15,6 +15,9 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
+// batchInterval is a mirror's least time between two batches.
+const batchInterval = 200 * time.Millisecond
+
 // MirrorConfig configures a [Mirror].
 type MirrorConfig struct {
 	// From is the source. An earlier copy needs none.
@@ -25,7 +28,7 @@ type MirrorConfig struct {
 	NeedsCert bool
 	// Admission says which of them the mirror admits.
 	Admission Admission
-	// SnapshotRate limits the bytes a second at which a snapshot is fetched and replayed. 0 means no limit.
+	// SnapshotRate limits the bytes a second at which a snapshot is replayed. 0 means no limit.
 	SnapshotRate int64
 	// CompareEvery is the time between two comparisons with the source. 0 means only on request.
 	CompareEvery time.Duration
@@ -37,7 +40,6 @@ type MirrorConfig struct {
 type Destination interface {
 	Dial(ctx context.Context) (net.Conn, error)
 	Reserve(ctx context.Context) (isPromoted bool, err error)
-	ReplaceUsers(ctx context.Context, rows []*migrationpb.Row) error
 	EndWatches()
 	Promote(ctx context.Context, revision int64) error
 }
@@ -51,8 +53,9 @@ var ErrRestart = errors.New("the mirror must restart")
 
 // A Mirror makes a member a mirror: it runs a migration into the member that outlasts all errors, until it is promoted.
 type Mirror struct {
-	cfg MirrorConfig
-	dir *mirrorDir
+	cfg     MirrorConfig
+	dir     *mirrorDir
+	session *session
 	// startedAt stands in for the time at which the mirror was last in step, if it never was.
 	startedAt time.Time
 
@@ -67,18 +70,10 @@ type Mirror struct {
 	// stopping is closed to end Run.
 	stopping chan struct{}
 	stopOnce sync.Once
-	// pollWanted asks for an early poll of the source. Its capacity is 1.
-	pollWanted chan struct{}
 	// comparing is a semaphore for one comparison.
 	comparing chan struct{}
-	// downloading is a semaphore for one download of a snapshot. It guards nextDownload.
-	downloading chan struct{}
-	// nextDownload is the earliest start of the next download.
-	nextDownload time.Time
 
-	failures, snapshots atomic.Int64
-	// lastReadID numbers the files of [readSnapshot].
-	lastReadID atomic.Int64
+	failures atomic.Int64
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu       sync.Mutex
@@ -91,12 +86,18 @@ type Mirror struct {
 
 // OpenMirror locks the data directory, and makes it a mirror's if it is new. Call it before the member is opened, and
 // call Close after the member is closed.
-func OpenMirror(cfg MirrorConfig) (*Mirror, error) {
+func OpenMirror(ctx context.Context, cfg MirrorConfig) (*Mirror, error) {
 	for _, u := range cfg.From.URLs {
 		if strings.Contains(u, "@") {
 			return nil, errors.New("a URL in --from names a user; use --from-user instead") // The URL may hold a password.
 		}
 		if _, err := parseURL(u); err != nil {
+			return nil, err
+		}
+	}
+	// URLs that were in use are not checked again, because the mirror must also start while its source is in disorder.
+	if notes, _ := readNotes(cfg.DataDir); !notes.hasURLs(cfg.From.URLs) && !notes.IsPromoted {
+		if err := checkOneCluster(ctx, cfg.From, "--from"); err != nil {
 			return nil, err
 		}
 	}
@@ -106,11 +107,14 @@ func OpenMirror(cfg MirrorConfig) (*Mirror, error) {
 	}
 	s := &Mirror{
 		cfg: cfg, dir: dir, startedAt: cfg.Clock.Now(), logged: map[string]bool{},
-		stopping: make(chan struct{}), comparing: make(chan struct{}, 1), downloading: make(chan struct{}, 1),
-		pollWanted: make(chan struct{}, 1), reached: make(chan struct{}),
+		stopping: make(chan struct{}), comparing: make(chan struct{}, 1), reached: make(chan struct{}),
 	}
 	saved := dir.notes()
-	s.position = position{inStepAt: saved.InStepAt, sourceRevision: saved.SourceRevision, problem: saved.EndReason}
+	s.session = newSession(s)
+	s.session.replayRate = cfg.SnapshotRate
+	s.session.batchInterval = batchInterval
+	s.session.marks = saved.Marks
+	s.position = position{inStepAt: saved.InStepAt, sourceRevision: saved.SourceRevision}
 	s.isIncomplete.Store(true)
 	s.isPromoted.Store(saved.IsPromoted)
 	s.startAdmission()
@@ -183,12 +187,12 @@ func (s *Mirror) note(change func(*mirrorNotes)) {
 	}
 }
 
-// Run follows the source until ctx ends, or the member is promoted. It returns ErrRestart, or an error if the first
-// source cannot be mirrored.
+// Run follows the source until lifetime ends, or the member is promoted. It returns ErrRestart, or an error if the first
+// source cannot be mirrored. After a promotion it only looks out for the source's return.
 //
 // REQUIRES: Start has succeeded.
-func (s *Mirror) Run(ctx context.Context) (err error) {
-	ctx, cancel := context.WithCancel(ctx)
+func (s *Mirror) Run(lifetime context.Context) (err error) {
+	ctx, cancel := context.WithCancel(lifetime)
 	var workers sync.WaitGroup
 	defer workers.Wait()
 	defer cancel()
@@ -202,6 +206,9 @@ func (s *Mirror) Run(ctx context.Context) (err error) {
 	switch {
 	case s.IsPromoted():
 		s.cfg.Logger.Info("this mirror was promoted, and runs as a member")
+		if s.dir.notes().PromoteTo > 0 {
+			s.watchForReturn(lifetime)
+		}
 		return nil
 	case s.dir.notes().IsEarlier:
 		s.cfg.Logger.Info("serving an earlier copy, which follows no source")
@@ -216,7 +223,7 @@ func (s *Mirror) Run(ctx context.Context) (err error) {
 	switch {
 	case s.IsPromoted():
 		return s.dir.clearWorkDir("")
-	case s.dir.notes().PromoteTo > 0:
+	case s.dir.notes().PromoteTo > 0 || s.dir.notes().MoveTo != "":
 		return ErrRestart
 	}
 	return err

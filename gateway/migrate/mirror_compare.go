@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 )
 
-// maxCompareTries limits the tries of one comparison. A try fails if the mirror has yet to hear of a compaction.
+// maxCompareTries limits the tries of one comparison. A try fails if the mirror has yet to hear of a compaction or a lease.
 const maxCompareTries = 4
 
 // A comparison holds the results of HashKV at one revision. Its zero value means that there was none.
@@ -45,13 +45,13 @@ func (s *Mirror) Compare(ctx context.Context) (*migrationpb.Comparison, error) {
 			StateName(st.State))
 	}
 	c, err := s.compareOnce(ctx)
-	for n := 1; n < maxCompareTries && errors.Is(err, errCompactedDuringCompare); n++ {
+	for n := 1; n < maxCompareTries && (errors.Is(err, errCompactedDuringCompare) || errors.Is(err, errOtherTTL)); n++ {
 		if err = sleep(ctx, s.cfg.Clock, settingsInterval); err == nil {
 			c, err = s.compareOnce(ctx)
 		}
 	}
 	if err != nil {
-		return nil, status.Errorf(codes.Aborted, "pebbledash: cannot compare: %v", err)
+		return nil, status.Errorf(codes.Aborted, "pebbledash: cannot compare: %s", plainText(err))
 	}
 	if err := s.dir.update(func(n *mirrorNotes) { n.Comparison = c }); err != nil {
 		return nil, status.Errorf(codes.Aborted, "pebbledash: cannot save the result of the comparison: %v", err)
@@ -70,7 +70,9 @@ func (s *Mirror) compareOnce(ctx context.Context) (comparison, error) {
 	if err != nil {
 		return comparison{}, err
 	}
-	m, ctx, err := openSource(ctx, s.config(s.currentPosition().url), 0)
+	cfg := s.config(s.currentPosition().url)
+	cfg.Report = func(Progress) {} // The mirror goes on following while a comparison fetches a snapshot.
+	m, ctx, err := openSource(ctx, cfg, 0)
 	if err != nil {
 		return comparison{}, err
 	}
@@ -78,10 +80,14 @@ func (s *Mirror) compareOnce(ctx context.Context) (comparison, error) {
 	if m.source.ClusterId != st.GetSource().GetClusterId() || !isComplete(st) {
 		return comparison{}, errOtherSource
 	}
-	if m.dst, err = connect(ctx, s.to, 0); err != nil {
+	if err := m.connectDestination(ctx, 0); err != nil {
 		return comparison{}, err
 	}
-	m.dst.runsPebbledash = true
+	// A busy source always has leases that the mirror has yet to hear of.
+	if _, err := m.compareLeases(ctx, true); err != nil {
+		s.session.needsAllTTLs.Store(true)
+		return comparison{}, err
+	}
 	compacted, err := m.src.compacted(ctx, st.CompactRevision)
 	if err != nil {
 		return comparison{}, fmt.Errorf("source: %w", err)

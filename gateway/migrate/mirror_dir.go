@@ -43,11 +43,14 @@ type mirrorNotes struct {
 	// HasPassword is set once the mirror was given a password for its source.
 	HasPassword bool `json:"hasPassword,omitempty"`
 	// InStepAt and SourceRevision may be a minute old.
-	InStepAt       time.Time `json:"inStepAt,omitzero"`
-	SourceRevision int64     `json:"sourceRevision,omitempty"`
+	InStepAt       time.Time   `json:"inStepAt,omitzero"`
+	SourceRevision int64       `json:"sourceRevision,omitempty"`
+	Marks          sourceMarks `json:"marks,omitzero"`
 	// Comparison is the last one.
 	Comparison comparison `json:"comparison,omitzero"`
 
+	// StopReason says why the source does not continue the copy, although it has the same cluster ID.
+	StopReason string `json:"stopReason,omitempty"`
 	// EndReason says why the copy no longer follows.
 	EndReason string `json:"endReason,omitempty"`
 	// MoveTo is the folder in earlier/ to which the next start must move the copy.
@@ -58,6 +61,11 @@ type mirrorNotes struct {
 	// PromoteTo is the revision to which the next start must promote the mirror.
 	PromoteTo  int64 `json:"promoteTo,omitempty"`
 	IsPromoted bool  `json:"promoted,omitempty"`
+}
+
+// hasURLs reports whether the mirror was last started with these URLs.
+func (n mirrorNotes) hasURLs(urls []string) bool {
+	return slices.Equal(slices.Sorted(slices.Values(urls)), n.Given)
 }
 
 // DirInfo holds the facts on which the defaults of a mirror's flags depend.
@@ -169,14 +177,13 @@ func (d *mirrorDir) load(cfg MirrorConfig) (err error) {
 		return fmt.Errorf("%s holds files of etcd; give the mirror a directory of its own", d.path)
 	}
 	if d.saved.MoveTo != "" {
-		to := filepath.Join(d.path, earlierName, d.saved.MoveTo)
+		to := d.earlierPath(d.saved.MoveTo)
 		if err := d.setAside(to); err != nil {
 			return fmt.Errorf("cannot move the copy of the former source to %s: %w", to, err)
 		}
 		cfg.Logger.Warn("beginning a new copy; the earlier one keeps its history until you delete it", "earlier_copy", to)
 	}
-	given := slices.Sorted(slices.Values(cfg.From.URLs))
-	hasNewSource := len(given) > 0 && !slices.Equal(given, d.saved.Given)
+	hasNewSource := len(cfg.From.URLs) > 0 && !d.saved.hasURLs(cfg.From.URLs)
 	hasPassword := d.saved.HasPassword || cfg.From.User != ""
 	if !isNew && !hasNewSource && d.saved.NeedsCert == cfg.NeedsCert && d.saved.HasPassword == hasPassword {
 		return nil // The disk may be full.
@@ -186,7 +193,7 @@ func (d *mirrorDir) load(cfg MirrorConfig) (err error) {
 		n.HasPassword = hasPassword
 		if hasNewSource {
 			// The operator's choice counts. The former members would lead back to the former source.
-			n.Given = given
+			n.Given = slices.Sorted(slices.Values(cfg.From.URLs))
 			n.Members = nil
 		}
 	})
@@ -220,6 +227,9 @@ func (d *mirrorDir) setAside(to string) error {
 		return err
 	}
 	return d.update(func(n *mirrorNotes) {
+		if n.StopReason == "" {
+			n.Members = nil // They might lead back to a source that another cluster has replaced.
+		}
 		*n = mirrorNotes{Given: n.Given, Members: n.Members, NeedsCert: n.NeedsCert, Admitted: n.Admitted, HasPassword: n.HasPassword}
 	})
 }
@@ -258,6 +268,8 @@ func (d *mirrorDir) clearWorkDir(except string) error {
 	return err
 }
 
+func (d *mirrorDir) earlierPath(name string) string { return filepath.Join(d.path, earlierName, name) }
+
 // newEarlierName returns an unused name for a copy that ends now.
 func (d *mirrorDir) newEarlierName(now time.Time) string {
 	for copies := d.earlierCopies(); ; now = now.Add(time.Second) {
@@ -272,7 +284,7 @@ func (d *mirrorDir) newEarlierName(now time.Time) string {
 func (d *mirrorDir) earlierCopies() (paths []string) {
 	entries, _ := os.ReadDir(filepath.Join(d.path, earlierName)) // The folder may be missing.
 	for _, e := range entries {
-		paths = append(paths, filepath.Join(d.path, earlierName, e.Name()))
+		paths = append(paths, d.earlierPath(e.Name()))
 	}
 	return paths
 }

@@ -3,7 +3,9 @@ package migrate
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 	"unicode"
@@ -42,10 +44,20 @@ type position struct {
 	// notedAt is when inStepAt was last saved.
 	notedAt time.Time
 
-	// problem is the error that has ended the last attempt.
-	problem string
-	// usersProblem and strangerProblem do not keep the mirror from following.
-	usersProblem, strangerProblem string
+	// isConnected is set from when a member of the source has admitted the mirror, until the attempt ends.
+	isConnected bool
+	// isSilent is set while that member does not answer.
+	isSilent bool
+	// answeredAt is when the source has last answered, or zero.
+	answeredAt time.Time
+	// failures holds the last failure at each URL, in the order of the URLs. The slice is never changed in place.
+	failures []failure
+	// settings is the last check of the running attempt.
+	settings settings
+	// users describes the member's copy of the users.
+	users *migrationpb.Users
+	// returnedURL is where the source serves after the promotion, if anywhere.
+	returnedURL string
 }
 
 func (s *Mirror) change(fn func(*position)) position {
@@ -66,48 +78,10 @@ func (s *Mirror) readDestination(ctx context.Context) (*migrationpb.StatusRespon
 	s.change(func(p *position) {
 		p.source = st.Source
 		p.gaps = st.Gaps
+		p.users = st.Users
 		p.revision = st.GetHeader().GetRevision()
 	})
 	return st, nil
-}
-
-func (s *Mirror) beginAttempt(url string) { s.change(func(p *position) { p.url = url }) }
-
-// beginFollowing notes that the destination is complete, and that the source continues it. It copies the users
-// before any further key. s may be nil.
-func (s *Mirror) beginFollowing(ctx context.Context, m *migration) error {
-	if s == nil {
-		return nil
-	}
-	known := s.currentPosition().gaps
-	st, err := s.readDestination(ctx)
-	if err != nil {
-		return err
-	}
-	if n := len(st.Gaps); n > 0 && (len(known) == 0 || known[len(known)-1].To != st.Gaps[n-1].To) {
-		s.cfg.Logger.Warn("the history has a gap, because the source has compacted changes that the mirror had missed",
-			"after_revision", st.Gaps[n-1].From, "before_revision", st.Gaps[n-1].To)
-	}
-	s.isIncomplete.Store(false)
-	s.change(func(p *position) {
-		p.phase = CatchUp
-		p.usersProblem = ""
-	})
-	return s.copySettings(ctx, m)
-}
-
-// sawHead notes that the source had no later revision at the given time. s may be nil.
-func (s *Mirror) sawHead(at time.Time, revision int64) {
-	if s == nil {
-		return
-	}
-	s.change(func(p *position) {
-		p.sourceRevision = revision
-		if p.goal == 0 {
-			p.goal = revision
-			p.goalAt = at
-		}
-	})
 }
 
 // report is the Config.Report of a mirror.
@@ -116,10 +90,10 @@ func (s *Mirror) report(now Progress) {
 	p := s.change(func(p *position) {
 		p.revision = cmp.Or(now.Revision, p.revision)
 		p.applyDelay = now.Lag
+		p.isSilent = !now.SilentSince.IsZero()
 		if now.Phase == Fetching || now.Phase == Replaying {
 			isCopyNew = p.phase != now.Phase
 			p.phase = now.Phase
-			p.problem = ""
 			return
 		}
 		if p.goal == 0 || now.Revision < p.goal {
@@ -128,9 +102,10 @@ func (s *Mirror) report(now Progress) {
 		p.goal = 0
 		p.inStepAt = p.goalAt
 		s.wakeWaitersLocked()
-		p.problem = ""
 		if isBack = p.firstInStepAt.IsZero(); isBack {
 			p.firstInStepAt = p.inStepAt
+			// Only another cluster at a URL still matters.
+			p.failures = slices.DeleteFunc(slices.Clone(p.failures), func(f failure) bool { return f.url == p.url || !errors.Is(f.err, errOtherCluster) })
 		}
 		if needsNote = p.inStepAt.Sub(p.notedAt) >= noteInterval; needsNote {
 			p.notedAt = p.inStepAt
@@ -169,7 +144,7 @@ func (s *Mirror) AwaitSource(ctx context.Context) (lag time.Duration) {
 			return max(s.cfg.Clock.Since(cmp.Or(p.inStepAt, s.startedAt)), time.Millisecond)
 		}
 		select {
-		case s.pollWanted <- struct{}{}:
+		case s.session.pollWanted <- struct{}{}:
 		default:
 		}
 		select {
@@ -188,41 +163,43 @@ func (s *Mirror) notePosition() {
 	s.note(func(n *mirrorNotes) {
 		n.InStepAt = p.inStepAt
 		n.SourceRevision = p.sourceRevision
+		n.Marks = s.session.currentMarks()
 	})
 }
 
 // endAttempt notes the error of an attempt. It reports whether the mirror had stayed in step for a while before.
 func (s *Mirror) endAttempt(ctx context.Context, url string, err error) (hasWorked bool) {
-	err = fmt.Errorf("%s: %w", url, err)
+	urls := s.sourceURLs()
+	matters := ctx.Err() == nil && !s.IsPromoted() && (s.isGiven(url) || !errors.Is(err, errOtherCluster))
 	s.change(func(p *position) {
 		hasWorked = !p.firstInStepAt.IsZero() && p.inStepAt.Sub(p.firstInStepAt) >= pollInterval
 		p.phase = ""
 		p.goal = 0
+		p.isConnected = false
+		p.isSilent = false
+		p.settings = settings{}
 		s.wakeWaitersLocked()
 		p.firstInStepAt = time.Time{}
 		if hasWorked {
 			clear(s.logged)
 		}
-		if ctx.Err() == nil {
-			p.problem = err.Error()
+		p.failures = slices.DeleteFunc(slices.Clone(p.failures), func(f failure) bool { return f.url == url || !slices.Contains(urls, f.url) })
+		if matters {
+			p.failures = append(p.failures, failure{url, err})
+			slices.SortFunc(p.failures, func(f, g failure) int { return slices.Index(urls, f.url) - slices.Index(urls, g.url) })
 		}
 	})
-	if ctx.Err() == nil {
-		s.failures.Add(1)
-		s.logOnce("cannot follow the source; trying again, and logging only new errors", err)
+	switch {
+	case !matters:
+		return hasWorked
+	case errors.Is(err, errRestored):
+		s.logOnce(`the source does not continue the copy; keeping the copy until "pebbledash mirror promote" or "pebbledash mirror reset"`,
+			errors.New(failure{url, err}.String()))
+	default:
+		s.logOnce("cannot follow the source; trying again, and logging only new errors", errors.New(failure{url, err}.String()))
 	}
+	s.failures.Add(1)
 	return hasWorked
-}
-
-// setUsersProblem notes the result of an attempt to copy the users.
-func (s *Mirror) setUsersProblem(err error) {
-	text := ""
-	if err != nil {
-		text = "cannot copy the source's users: " + err.Error()
-		s.failures.Add(1)
-		s.logOnce("cannot copy the source's users; trying again", err)
-	}
-	s.change(func(p *position) { p.usersProblem = text })
 }
 
 // logOnce logs an error, unless one of its kind was logged since the mirror last worked.
@@ -256,10 +233,12 @@ func (s *Mirror) Summary() *migrationpb.StandbyStatus {
 	p := s.currentPosition()
 	notes := s.dir.notes()
 	lag := s.cfg.Clock.Since(cmp.Or(p.inStepAt, s.startedAt))
+	problem := s.findProblem(p, notes)
 	st := &migrationpb.StandbyStatus{
 		Source:   &migrationpb.Source{ClusterId: p.source.GetClusterId(), Name: cmp.Or(p.url, p.source.GetName())},
 		Revision: p.revision, SourceRevision: max(p.sourceRevision, p.revision), InStepUnixMs: unixMilli(p.inStepAt),
-		Problem: cmp.Or(p.problem, p.usersProblem, p.strangerProblem), Gaps: p.gaps, EarlierCopies: s.dir.earlierCopies(), Comparison: notes.Comparison.proto(),
+		Problem: problem.text, Advice: problem.advice, SourceAlarms: p.settings.alarms, Users: p.users,
+		Gaps: p.gaps, EarlierCopies: s.dir.earlierCopies(), Comparison: notes.Comparison.proto(),
 	}
 	isInStep := !p.firstInStepAt.IsZero() && lag < inStepTimeout
 	if isInStep {
@@ -268,10 +247,15 @@ func (s *Mirror) Summary() *migrationpb.StandbyStatus {
 	st.LagSeconds = max(lag, 0).Seconds()
 	switch {
 	case s.IsPromoted():
-		return &migrationpb.StandbyStatus{State: migrationpb.StandbyStatus_PROMOTED, Source: st.Source, EarlierCopies: st.EarlierCopies}
+		return &migrationpb.StandbyStatus{
+			State: migrationpb.StandbyStatus_PROMOTED, Source: st.Source, EarlierCopies: st.EarlierCopies,
+			Problem: st.Problem, Advice: st.Advice, SourceReturned: p.returnedURL != "",
+		}
 	case notes.IsEarlier:
 		st.State = migrationpb.StandbyStatus_ENDED
-	case p.phase == "":
+	case problem.isStopped:
+		st.State = migrationpb.StandbyStatus_STOPPED
+	case p.phase == "" || p.isSilent:
 		st.State = migrationpb.StandbyStatus_WAITING
 	case p.phase != CatchUp:
 		st.State = migrationpb.StandbyStatus_COPYING

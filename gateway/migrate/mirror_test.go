@@ -6,8 +6,6 @@ import (
 	"log/slog"
 	"math"
 	"net"
-	"net/http"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
@@ -17,14 +15,18 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/test/bufconn"
 
+	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/testing/ports"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 func openTestMirror(t *testing.T, dir string, urls ...string) *Mirror {
 	t.Helper()
-	s, err := OpenMirror(MirrorConfig{
+	s, err := OpenMirror(t.Context(), MirrorConfig{
 		From: Endpoint{URLs: urls}, DataDir: dir, SnapshotRate: 2 * paceBytes, Clock: clock.Real{}, Logger: slog.New(slog.DiscardHandler),
 	})
 	require.NoError(t, err)
@@ -32,47 +34,53 @@ func openTestMirror(t *testing.T, dir string, urls ...string) *Mirror {
 	return s
 }
 
+// The replay of a snapshot is paced, and the next download waits.
 func TestSnapshotsArePaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := openTestMirror(t, t.TempDir())
-		began := s.cfg.Clock.Now()
-		end, err := s.beginDownload(t.Context())
+		c := s.cfg.Clock
+		began := c.Now()
+		end, err := s.session.beginDownload(t.Context(), c)
 		require.NoError(t, err)
-		snapshot := s.newPacer(true)
-		watch := s.newPacer(false)
+		replay := pacer{cfg: s.config(""), rate: s.session.replayRate, checkedAt: began}
 		for range 8 * 4 {
-			require.NoError(t, snapshot.add(t.Context(), paceBytes/4, 0))
-			require.NoError(t, watch.add(t.Context(), paceBytes, 0))
+			require.NoError(t, replay.add(t.Context(), paceBytes/4, 0))
 		}
 		end()
-		require.Equal(t, 4*time.Second, s.cfg.Clock.Since(began))
+		require.Equal(t, 4*time.Second, c.Since(began))
 
-		end, err = s.beginDownload(t.Context())
+		end, err = s.session.beginDownload(t.Context(), c)
 		require.NoError(t, err)
 		end()
-		require.Equal(t, (1+downloadPauseFactor)*4*time.Second, s.cfg.Clock.Since(began))
+		require.Equal(t, (1+downloadPauseFactor)*4*time.Second, c.Since(began))
 	})
 }
 
 func TestMirrorLeavesRoom(t *testing.T) {
-	s := openTestMirror(t, t.TempDir())
-	require.NoError(t, s.newPacer(false).add(t.Context(), paceBytes, 0))
-	require.ErrorContains(t, s.newPacer(false).add(t.Context(), paceBytes, math.MaxInt64/2), "free on the disk")
+	room := pacer{cfg: openTestMirror(t, t.TempDir()).config("")}
+	require.NoError(t, room.add(t.Context(), paceBytes, 0))
+	require.ErrorContains(t, room.add(t.Context(), paceBytes, math.MaxInt64/2), "free on the disk")
 }
 
 func TestErrorsMakeMirrorWaitLonger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := openTestMirror(t, t.TempDir(), "http://source:2379")
+		destination := grpc.NewServer()
+		migrationpb.RegisterMigrationServer(destination, runningMigration{})
+		pipe := bufconn.Listen(1 << 16)
+		go func() { _ = destination.Serve(pipe) }()
+		defer destination.Stop()
+		s.to = Endpoint{URLs: []string{"http://mirror"}, dial: pipe.DialContext}
+
 		began := s.cfg.Clock.Now()
 		var mu sync.Mutex
 		var seconds []float64
-		s.to = Endpoint{URLs: []string{"http://mirror"}, dial: func(context.Context) (net.Conn, error) {
+		s.cfg.From.dial = func(context.Context) (net.Conn, error) {
 			mu.Lock()
 			defer mu.Unlock()
 			seconds = append(seconds, s.cfg.Clock.Since(began).Seconds())
 			return nil, errors.New("closed")
-		}}
-		s.cfg.From.dial = s.to.dial
+		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		require.NoError(t, s.followSource(ctx))
@@ -80,6 +88,7 @@ func TestErrorsMakeMirrorWaitLonger(t *testing.T) {
 		defer mu.Unlock()
 		require.Equal(t, []float64{0, 1, 3, 7, 15, 31, 47}, slices.Compact(seconds))
 		require.Len(t, s.logged, 1)
+		require.Equal(t, "etcd at http://source:2379 has not answered since "+FormatTime(began)+" (closed)", s.Summary().Problem)
 	})
 }
 
@@ -89,7 +98,7 @@ func TestSetAsideSurvivesCrashes(t *testing.T) {
 		dir := t.TempDir()
 		s := openTestMirror(t, dir, "http://source:2379")
 		require.NoError(t, os.MkdirAll(filepath.Join(dir, member.FolderName, "history"), 0o700))
-		require.ErrorIs(t, s.endCopy(errRestored), ErrRestart)
+		require.NoError(t, s.endCopy("first", "restored"))
 		notes := s.dir.notes()
 		require.NoError(t, s.Close())
 		to := filepath.Join(dir, earlierName, notes.MoveTo)
@@ -131,25 +140,12 @@ func TestMayReplace(t *testing.T) {
 	require.False(t, mayReplace("unix://etcd.sock", "http://10.0.0.1:2379"))
 }
 
-// A server with an unknown certificate answers. A load balancer without servers does not.
-func TestAnswers(t *testing.T) {
-	for _, start := range []func(http.Handler) *httptest.Server{httptest.NewServer, httptest.NewTLSServer} {
-		server := start(http.NotFoundHandler())
-		require.True(t, answers(t.Context(), server.URL))
-		server.Close()
-	}
-	balancer, err := net.Listen("tcp", "127.0.0.1:0")
+// Only a refused connection shows that no server runs.
+func TestDescribeDoubt(t *testing.T) {
+	balancer, err := ports.Listen()
 	require.NoError(t, err)
-	defer balancer.Close()
-	go func() {
-		for {
-			conn, err := balancer.Accept()
-			if err != nil {
-				return
-			}
-			_ = conn.Close()
-		}
-	}()
-	require.False(t, answers(t.Context(), "http://"+balancer.Addr().String()))
-	require.False(t, answers(t.Context(), "https://"+balancer.Addr().String()))
+	url := "https://" + balancer.Addr().String()
+	require.Contains(t, describeDoubt(t.Context(), url), "proxy")
+	require.NoError(t, balancer.Close())
+	require.Empty(t, describeDoubt(t.Context(), url))
 }

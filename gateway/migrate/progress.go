@@ -29,15 +29,22 @@ type Progress struct {
 	// SpaceWarning holds a warning if the destination is low on space, and is "" otherwise. [Finish] fails while there
 	// is such a warning.
 	SpaceWarning string
+	// SourceWarning names the source's alarms, or says why its users cannot be copied. It is "" if all is well.
+	SourceWarning string
+	// SilentSince is when the source has ceased to answer, or zero.
+	SilentSince time.Time
 }
 
 func (m *migration) phase() Phase {
-	if m.batch.lastAcked >= m.head {
+	if m.batch.lastAcked >= m.head && m.silentSince.IsZero() {
 		return InStep
 	}
 	return CatchUp
 }
 
 func (m *migration) report(phase Phase) {
-	m.cfg.Report(Progress{Phase: phase, Revision: m.batch.lastAcked, SourceRevision: m.head, Lag: m.lag, SpaceWarning: m.spaceWarning})
+	m.cfg.Report(Progress{
+		Phase: phase, Revision: m.batch.lastAcked, SourceRevision: m.head, Lag: m.lag,
+		SpaceWarning: m.spaceWarning, SourceWarning: m.users.warning(), SilentSince: m.silentSince,
+	})
 }

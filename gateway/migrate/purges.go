@@ -71,7 +71,7 @@ func (m *migration) hashAfterPurge(ctx context.Context, revision int64) (got, wa
 	if !sameCompaction(got.CompactRevision, purged) {
 		return nil, nil, errCompactedDuringCompare
 	}
-	hash, err := readSnapshot(ctx, m, func(file *snapshot.File) (uint32, error) {
+	hash, err := readSnapshot(ctx, m, m.cfg.Report, func(file *snapshot.File) (uint32, error) {
 		now, _, err := file.Compacted()
 		if err != nil {
 			return 0, err

@@ -6,10 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 	"strings"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -17,18 +17,23 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/auth"
 )
 
-// retryInterval is the pause after a failed attempt.
-const retryInterval = time.Second
+const (
+	// retryInterval is the pause after a failed attempt.
+	retryInterval = time.Second
+	// maxRetryInterval limits a pause that doubles with each failure.
+	maxRetryInterval = 16 * time.Second
+)
 
 // withRetries calls fn with a migration that has caught up with the source. After a transient error it retries with a new
-// mirror.
+// one.
 func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *migration) error) error {
 	var err error
 	learnerRefusals := 0 // in a row
 	for n := 0; ; n++ {
-		err = attempt(ctx, cfg, n, callsForSnapshot(err), fn)
+		err = attempt(ctx, cfg, n, fn)
 		if dial.IsLearner(err) {
 			learnerRefusals++
 			if learnerRefusals >= len(cfg.From.URLs)*len(cfg.To.URLs) {
@@ -37,11 +42,10 @@ func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *migr
 		} else {
 			learnerRefusals = 0
 		}
-		// The destination may suddenly require a login, because the migration's last step copies the source's auth
-		// settings. In that case retry: the next attempt will log in.
-		needsLogin := cfg.To.User != "" && err != nil &&
-			strings.HasSuffix(err.Error(), rpctypes.ErrorDesc(rpctypes.ErrGRPCUserEmpty))
-		if err == nil || ctx.Err() != nil || (!isTransient(err) && !needsLogin) {
+		if errors.Is(err, errRestored) {
+			return fmt.Errorf("%w; empty the destination and start over", err)
+		}
+		if err == nil || ctx.Err() != nil || !isTransient(err) {
 			return err
 		}
 		cfg.OnRetry(err)
@@ -49,6 +53,11 @@ func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *migr
 			return err
 		}
 	}
+}
+
+// longer returns the pause after one more failure.
+func longer(pause time.Duration) time.Duration {
+	return min(max(2*pause, retryInterval), maxRetryInterval)
 }
 
 // sleep waits for d, or until ctx ends.
@@ -68,7 +77,7 @@ func sleep(ctx context.Context, c clock.Clock, d time.Duration) error {
 
 // callsForSnapshot reports whether the attempt after err must catch up from a snapshot.
 func callsForSnapshot(err error) bool {
-	return errors.Is(err, errSkipped) || errors.Is(err, errUnproven) || errors.Is(err, errResponseTooLarge)
+	return errors.Is(err, errSkipped) || errors.Is(err, errResponseTooLarge)
 }
 
 // A transientError is an error after which the migration makes another attempt.
@@ -78,6 +87,9 @@ func (e transientError) Error() string { return string(e) }
 
 // isTransient reports whether a retry may succeed after err. A retry goes to the next member.
 func isTransient(err error) bool {
+	if errors.Is(err, errRefused) {
+		return false
+	}
 	if errors.Is(err, io.EOF) || errors.As(err, new(transientError)) || dial.IsLearner(err) || rpcerr.IsRefusal(err) {
 		return true
 	}
@@ -99,25 +111,44 @@ func isTransient(err error) bool {
 // number of destination URLs. Successive attempts cover every combination of source and destination.
 func destinationOf(n, sources int) int { return n%sources + n/sources }
 
-func attempt(ctx context.Context, cfg Config, n int, needsSnapshot bool, fn func(context.Context, *migration) error) (err error) {
-	m, ctx, err := openSource(ctx, cfg, n)
+// attempt connects to both clusters, catches up, and calls fn.
+func attempt(ctx context.Context, cfg Config, n int, fn func(context.Context, *migration) error) error {
+	m, attemptCtx, err := openSource(ctx, cfg, n)
+	if err == nil {
+		err = m.run(attemptCtx, n, fn)
+		m.close()
+	}
+	if callsForSnapshot(err) {
+		cfg.session.needsSnapshot.Store(true)
+	}
+	if errors.Is(err, errRefused) {
+		failed := lockDestination(ctx, cfg, cfg.From.only(cfg.From.URLs[n%len(cfg.From.URLs)]))
+		if errors.Is(failed, errRestored) {
+			return failed
+		}
+		return errors.Join(err, failed)
+	}
+	return err
+}
+
+func (m *migration) run(ctx context.Context, n int, fn func(context.Context, *migration) error) error {
+	err := m.connectDestination(ctx, destinationOf(n, len(m.cfg.From.URLs)))
 	if err != nil {
 		return err
 	}
-	defer m.close()
-	if m.dst, err = connect(ctx, cfg.To, destinationOf(n, len(cfg.From.URLs))); err != nil {
-		return fmt.Errorf("destination: %w", err)
-	}
-	m.dst.runsPebbledash = true
-	m.needsSnapshot = needsSnapshot
-	if m.spool, err = newSpool(cfg.WorkDir); err != nil {
+	if m.spool, err = newSpool(m.cfg.WorkDir); err != nil {
 		return err
 	}
 	if err = m.prepare(ctx); err == nil {
 		err = fn(ctx, m)
 	}
-	if errors.Is(err, errRestored) && cfg.mirror == nil {
-		return fmt.Errorf("%w; empty the destination and start over", err)
+	if err != nil && ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	// Either cluster's users may have changed since the login. If a refusal lasts, it meets the next attempt's first call.
+	if cause, _ := errors.AsType[statusError](err); !errors.Is(err, errRefused) &&
+		(isRefusal(err) || dial.IsTokenRefused(cause) || (isEtcdError(err, auth.ErrOutdated) && !m.users.isPassive)) {
+		return transientError(plainText(err))
 	}
 	if status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "larger than max") {
 		return fmt.Errorf("%w; raise --max-request-bytes at the destination to the highest value ever used at the source", err)
@@ -131,4 +162,12 @@ func attempt(ctx context.Context, cfg Config, n int, needsSnapshot bool, fn func
 		return cmp.Or(m.checkNotFinished(ctx, st), err)
 	}
 	return err
+}
+
+// grpcWords matches what gRPC adds to the text of an error.
+var grpcWords = regexp.MustCompile(`rpc error: code = \w+ desc = |connection error: desc = |transport: (Error while dialing: )?|"transport: (Error while dialing: )?([^"]*)"`)
+
+// plainText returns the text of an error for people.
+func plainText(err error) string {
+	return strings.ReplaceAll(grpcWords.ReplaceAllString(err.Error(), "$3"), "\n", "; ")
 }

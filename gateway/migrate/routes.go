@@ -7,9 +7,6 @@ import (
 	"fmt"
 	"slices"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -32,14 +29,14 @@ func ControlPlanes(ctx context.Context, file *snapshot.File, configured route.Pr
 var errRoutesMiss = errors.New("the destination's raft groups would stay empty")
 
 // checkRoutes refuses to begin a migration if the destination's raft groups miss all control planes in the snapshot.
-// The groups cannot be changed afterwards. A mirror goes on, and its member warns.
+// The groups cannot be changed afterwards.
 func (m *migration) checkRoutes(ctx context.Context, file *snapshot.File) error {
-	if m.isResuming || m.cfg.mirror != nil {
+	if m.isResuming {
 		return nil
 	}
 	dst, err := historypb.NewControlPlanesClient(m.dst.conn).List(ctx, &historypb.ListControlPlanesRequest{})
-	if status.Code(err) == codes.Unimplemented || (err == nil && !dst.Routed) {
-		return nil // An older release does not tell its prefix.
+	if err == nil && !dst.Routed {
+		return nil
 	}
 	if err != nil {
 		return fmt.Errorf("destination: %w", err)

@@ -6,17 +6,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
-	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/snapshot"
@@ -27,8 +25,6 @@ const (
 	snapshotPrefix = "pebbledash-migrate-"
 	// partSuffix marks a snapshot whose download is incomplete.
 	partSuffix = ".part"
-	// readSuffix marks the temporary snapshot that [readSnapshot] downloads.
-	readSuffix = ".users"
 )
 
 // snapshotPath is where the snapshot of the source is kept until it is replayed.
@@ -84,103 +80,9 @@ func (m *migration) openSavedSnapshot(ctx context.Context, dstRevision int64) (_
 	return file, last
 }
 
-// syncBytes is how much of a download may be unsynced. More would delay the syncs of a source on the same disk.
-const syncBytes = 4 << 20
-
-// fetch downloads a snapshot of the source. The file appears at path only when it is complete.
-func (m *migration) fetch(ctx context.Context, path string, report func(Progress)) (err error) {
-	if err := m.cfg.mirror.checkRoomForSnapshot(ctx, m.src); err != nil {
-		return err
-	}
-	endDownload, err := m.cfg.mirror.beginDownload(ctx)
-	if err != nil {
-		return err
-	}
-	defer endDownload()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	stream, err := m.src.maintenance.Snapshot(ctx, &pb.SnapshotRequest{})
-	if err != nil {
-		return fmt.Errorf("source: %w", err)
-	}
-	part := path + partSuffix
-	file, err := os.OpenFile(part, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
-	if err != nil {
-		return fmt.Errorf("cannot save the snapshot: %w", err)
-	}
-	err = m.receiveSnapshot(ctx, file, func(limit time.Duration) (*pb.SnapshotResponse, error) {
-		return dial.Within(limit, errStreamTimeout, stream.Recv, cancel)
-	}, report)
-	if err = errors.Join(err, file.Close()); err == nil {
-		err = os.Rename(part, path)
-	}
-	if err != nil {
-		_ = os.Remove(part)
-	}
-	return err
-}
-
-// receiveSnapshot writes the messages of a snapshot to the file, and syncs it.
-func (m *migration) receiveSnapshot(
-	ctx context.Context, file *os.File, receive func(limit time.Duration) (*pb.SnapshotResponse, error), report func(Progress),
-) error {
-	pace := m.cfg.mirror.newPacer(true)
-	var receivedBytes, syncedBytes int64
-	for limit := scanTimeout; ; limit = responseTimeout {
-		r, err := receive(limit)
-		if errors.Is(err, io.EOF) {
-			return file.Sync()
-		}
-		if err == nil {
-			err = pace.add(ctx, len(r.Blob), r.RemainingBytes)
-		}
-		if err == nil {
-			_, err = file.Write(r.Blob)
-		}
-		if receivedBytes += int64(len(r.GetBlob())); err == nil && receivedBytes >= syncedBytes+syncBytes {
-			syncedBytes = receivedBytes
-			err = file.Sync()
-		}
-		if err != nil {
-			return err
-		}
-		report(Progress{Phase: Fetching, Bytes: receivedBytes, TotalBytes: receivedBytes + int64(r.RemainingBytes)})
-	}
-}
-
-// readSnapshot downloads a snapshot of the source, passes it to the callback, and then deletes the file.
-func readSnapshot[T any](ctx context.Context, m *migration, read func(*snapshot.File) (T, error)) (result T, err error) {
-	unlock, err := m.lockWorkDir()
-	if err != nil {
-		return result, err
-	}
-	defer unlock()
-	path := m.snapshotPath() + readSuffix
-	if s := m.cfg.mirror; s != nil {
-		path += fmt.Sprint(s.lastReadID.Add(1)) // A mirror may read several at once.
-	}
-	defer func() { err = errors.Join(err, removeSnapshot(path)) }()
-	report := m.cfg.Report
-	if m.cfg.mirror != nil {
-		report = func(Progress) {} // A mirror goes on following meanwhile.
-	}
-	if err := m.fetch(ctx, path, report); err != nil {
-		return result, err
-	}
-	file, err := snapshot.Open(ctx, path, false)
-	if err != nil {
-		return result, err
-	}
-	result, err = read(file)
-	return result, errors.Join(err, file.Close())
-}
-
 // lockWorkDir locks the work directory, so that two migrations do not overwrite each other's snapshot file. It also
 // removes the files that a killed process has left behind, except the snapshot with which a migration can continue.
 func (m *migration) lockWorkDir() (unlock func(), err error) {
-	if m.isWorkDirLocked || m.cfg.mirror != nil {
-		return func() {}, nil // A mirror has its directory to itself.
-	}
 	dir, err := os.Open(m.cfg.WorkDir)
 	if err != nil {
 		return nil, err
@@ -196,11 +98,15 @@ func (m *migration) lockWorkDir() (unlock func(), err error) {
 		return unlock, nil
 	}
 	// A process uses these files only while it holds the lock.
-	for _, suffix := range []string{partSuffix, readSuffix, readSuffix + partSuffix} {
-		if err := removeSnapshot(m.snapshotPath() + suffix); err != nil {
-			unlock()
-			return nil, err
+	entries, err := dir.ReadDir(0)
+	for _, e := range entries {
+		if strings.HasPrefix(e.Name(), snapshotName(m.source.ClusterId)+".") {
+			err = errors.Join(err, removeSnapshot(filepath.Join(m.cfg.WorkDir, e.Name())))
 		}
+	}
+	if err != nil {
+		unlock()
+		return nil, err
 	}
 	return unlock, nil
 }
@@ -216,12 +122,19 @@ func removeSnapshot(path string) error {
 // happen if the source is behind a proxy, which may send the snapshot request to a lagging member.
 const errOldSnapshot = transientError("the snapshot lacks the source's newest revisions")
 
-func (m *migration) copyNewSnapshot(ctx context.Context) error {
+// copyNewSnapshot catches up from a new snapshot. isProven is set if the source was found to continue the destination's data.
+func (m *migration) copyNewSnapshot(ctx context.Context, isProven bool) error {
 	file, err := m.newSnapshot(ctx)
 	if err != nil {
 		return err
 	}
-	if err := m.copySnapshot(ctx, file); err != nil {
+	if isProven {
+		// The source may have been restored since.
+		if _, isProven, err = m.checkSource(ctx, m.witnesses.last(maxWitnesses)); err != nil {
+			return errors.Join(err, file.Close())
+		}
+	}
+	if err := m.copySnapshot(ctx, file, isProven); err != nil {
 		return err
 	}
 	if !m.src.runsPebbledash && m.batch.lastAcked < m.head {
@@ -230,30 +143,38 @@ func (m *migration) copyNewSnapshot(ctx context.Context) error {
 	return nil
 }
 
-// copySnapshot replays the part of a snapshot that the destination lacks, and closes the file.
-func (m *migration) copySnapshot(ctx context.Context, file *snapshot.File) error {
+// copySnapshot replays the part of a snapshot that the destination lacks, and closes the file. m.src may be nil.
+func (m *migration) copySnapshot(ctx context.Context, file *snapshot.File, isProven bool) error {
 	defer func() { _ = file.Close() }()
 	compacted, _, err := file.Compacted()
 	if err != nil {
 		return err
 	}
-	if err := m.checkRoutes(ctx, file); err != nil {
-		return err
-	}
-	gap, err := m.findGap(ctx, file, compacted)
+	gap, err := m.findGap(ctx, file, compacted, isProven)
 	if err != nil {
 		return err
 	}
-	if err := m.cfg.mirror.beginReplay(ctx, file); err != nil {
+	if err := m.cfg.session.beginReplay(ctx, m, file, isProven && gap.snapshotKeys == nil); err != nil {
 		return err
 	}
-	if err := m.beginBatches(ctx, compacted); err != nil {
+	if err := m.beginMigration(ctx, compacted); err != nil {
+		return err
+	}
+	// The users guard the keys from the first one on.
+	if err := m.users.copyFromSnapshot(ctx, file); err != nil {
+		return err
+	}
+	if err := m.beginBatches(ctx); err != nil {
 		return err
 	}
 	if err := gap.begin(m.batch); err != nil {
 		return err
 	}
-	return m.replay(ctx, file, gap)
+	if err := m.replay(ctx, file, gap); err != nil {
+		return err
+	}
+	m.cfg.session.needsSnapshot.Store(false)
+	return nil
 }
 
 // replay reads the changes from a snapshot file, and sends them to the destination. It does not call the source.
@@ -266,7 +187,7 @@ func (m *migration) replay(ctx context.Context, file *snapshot.File, gap *gap) e
 	if err != nil {
 		return err
 	}
-	pace := m.cfg.mirror.newPacer(true)
+	pace := pacer{cfg: m.cfg, rate: m.cfg.session.replayRate, checkedAt: m.cfg.Clock.Now()}
 	// Keep the callback's original error, because file.Versions wraps it in snapshot.ErrDamaged.
 	var failed error
 	last, err := file.Versions(ctx, func(v *mvcc.Version) error {

@@ -21,10 +21,8 @@ func withMemberTimeout(ctx context.Context, url string) (context.Context, contex
 func checkSpace(ctx context.Context, to Endpoint) string {
 	// Ask every member: each has its own quota, and an alarm on one stops all writes.
 	for _, url := range to.URLs {
-		member := to
-		member.URLs = []string{url}
 		callCtx, cancel := withMemberTimeout(ctx, url)
-		st, err := Status(callCtx, member)
+		st, err := Status(callCtx, to.only(url))
 		cancel()
 		if err == nil && st.NoRoom != "" {
 			return url + ": " + st.NoRoom

@@ -1,7 +1,6 @@
 package migrate
 
 import (
-	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -10,11 +9,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
-
-	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 )
 
 // spool queues the watched changes until they are mirrored. It has one writer and one reader.
@@ -44,14 +39,8 @@ type spool struct {
 
 const spoolHeaderBytes = 4 + 8
 
-// spoolTruncateBytes is the size above which a fully read spool file is truncated.
-const spoolTruncateBytes = 16 << 20
-
 func newSpool(dir string) (*spool, error) {
-	file, err := os.CreateTemp(dir, "pebbledash-migrate-*.spool")
-	if err == nil {
-		err = os.Remove(file.Name())
-	}
+	file, err := createUnnamed(dir)
 	if err != nil {
 		return nil, fmt.Errorf("cannot create a temporary file to buffer the source's changes: %w", err)
 	}
@@ -136,61 +125,11 @@ func (s *spool) take() (*pb.WatchResponse, time.Time, error) {
 		return nil, time.Time{}, err
 	}
 	if s.read += spoolHeaderBytes + int64(len(data)); s.read == s.written {
-		if s.written > spoolTruncateBytes {
-			_ = s.file.Truncate(0)
-		}
+		_ = s.file.Truncate(0) // The values must not outlast a purge. After a failure they are overwritten.
 		s.read = 0
 		s.written = 0
 		s.completeEnd = 0
 	}
 	r := new(pb.WatchResponse)
 	return r, time.Unix(0, int64(binary.BigEndian.Uint64(head[4:]))), proto.Unmarshal(data, r)
-}
-
-// errWatchCompacted means that a compaction has overtaken the watch. The next attempt copies a new snapshot.
-const errWatchCompacted = transientError("changes were compacted on the source before they could be mirrored")
-
-// errResponseTooLarge means that the watch cannot go on. The next attempt copies a new snapshot.
-const errResponseTooLarge = transientError("a response of the source's watch exceeds gRPC's limit")
-
-// watchFrom starts watching the source. The watch fills the spool until ctx ends.
-func (m *migration) watchFrom(ctx context.Context, revision int64) error {
-	// etcd's time to fill a fragment is quadratic in its events: 100,000 deletions would keep it busy for minutes.
-	w, err := m.src.watchAll(ctx, &pb.WatchCreateRequest{StartRevision: revision, ProgressNotify: true, Fragment: m.src.runsPebbledash})
-	if err != nil {
-		return err
-	}
-	m.watch = w
-	pace := m.cfg.mirror.newPacer(false)
-	m.workers.Go(func() {
-		for {
-			r, err := w.Recv()
-			if err == nil {
-				err = watchError(r)
-			} else if status.Code(err) == codes.ResourceExhausted && !rpcerr.IsRefusal(err) {
-				err = errResponseTooLarge
-			}
-			if err == nil {
-				err = pace.add(ctx, proto.Size(r), 0)
-			}
-			if err == nil {
-				err = m.spool.put(r, m.cfg.Clock.Now())
-			}
-			if err != nil {
-				m.spool.end(err)
-				return
-			}
-		}
-	})
-	return nil
-}
-
-func watchError(r *pb.WatchResponse) error {
-	switch {
-	case r.GetCompactRevision() > 0:
-		return errWatchCompacted
-	case r.GetCanceled():
-		return fmt.Errorf("the source canceled the watch: %s", r.CancelReason)
-	}
-	return nil
 }

@@ -2,6 +2,7 @@ package migrate
 
 import (
 	"context"
+	"fmt"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 )
@@ -45,12 +46,20 @@ func firstAnswering(ctx context.Context, e Endpoint) (*cluster, *migrationpb.Sta
 func askStatus(ctx context.Context, e Endpoint, n int) (*cluster, *migrationpb.StatusResponse, error) {
 	c, err := connect(ctx, e, n)
 	if err != nil {
-		return nil, nil, err
+		return nil, nil, explainRefusal(err)
 	}
 	st, err := c.migration.Status(ctx, &migrationpb.StatusRequest{})
 	if err != nil {
 		c.close()
-		return nil, nil, err
+		return nil, nil, explainRefusal(err)
 	}
 	return c, st, nil
+}
+
+// explainRefusal adds the remedy to a refusal by the destination.
+func explainRefusal(err error) error {
+	if isRefusal(err) {
+		return fmt.Errorf("%w; set --to-user: during a migration the destination has the source's users, with their passwords as last copied", err)
+	}
+	return err
 }

@@ -41,6 +41,8 @@ func (g *writeGuard) check(ctx context.Context, m *migration) error {
 	case errors.Is(err, errWatchCompacted): // Do not retry: the compacted changes can never be examined.
 		return fmt.Errorf("%w (the changes after revision %d cannot be checked, because the source has compacted them)",
 			ErrSourceWritten, g.head)
+	case errors.Is(err, errFarBehind):
+		return fmt.Errorf("%w (%d revisions after revision %d are too many to check)", ErrSourceWritten, newWrites.head-g.head, g.head)
 	case err != nil:
 		return fmt.Errorf("source: %w", err)
 	}
@@ -64,6 +66,9 @@ func (m *migration) writesAfter(ctx context.Context, revision int64) (writes, er
 	found := writes{head: head.GetRevision()}
 	if err != nil || found.head <= revision {
 		return found, err
+	}
+	if m.src.isFarBehind(revision, found.head) {
+		return found, errFarBehind
 	}
 	leaseEnded := map[int64]bool{0: false}
 	lastCounted := revision
@@ -144,8 +149,8 @@ func (c *cluster) isExpiry(ctx context.Context, e *mvccpb.Event, leaseEnded map[
 // countLost returns the number of revisions that clients wrote to the source after the given revision.
 func (m *migration) countLost(ctx context.Context, revision int64) (int64, error) {
 	w, err := m.writesAfter(ctx, revision)
-	if errors.Is(err, errWatchCompacted) {
-		// The revisions to examine have been compacted. Assume that all of them were client writes.
+	if errors.Is(err, errWatchCompacted) || errors.Is(err, errFarBehind) {
+		// The revisions cannot be examined. Assume that all of them were client writes.
 		return w.head - revision, nil
 	}
 	return w.count, err

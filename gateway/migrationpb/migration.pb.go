@@ -22,6 +22,58 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type ReplaceUsersRequest_Kind int32
+
+const (
+	// WHOLE means that the rows are those of a snapshot.
+	ReplaceUsersRequest_WHOLE ReplaceUsersRequest_Kind = 0
+	// LISTED means that they have only the passwords that the source has just accepted.
+	ReplaceUsersRequest_LISTED ReplaceUsersRequest_Kind = 1
+	// OUTDATED has no rows. The source's users have changed, and cannot be read.
+	ReplaceUsersRequest_OUTDATED ReplaceUsersRequest_Kind = 2
+)
+
+// Enum value maps for ReplaceUsersRequest_Kind.
+var (
+	ReplaceUsersRequest_Kind_name = map[int32]string{
+		0: "WHOLE",
+		1: "LISTED",
+		2: "OUTDATED",
+	}
+	ReplaceUsersRequest_Kind_value = map[string]int32{
+		"WHOLE":    0,
+		"LISTED":   1,
+		"OUTDATED": 2,
+	}
+)
+
+func (x ReplaceUsersRequest_Kind) Enum() *ReplaceUsersRequest_Kind {
+	p := new(ReplaceUsersRequest_Kind)
+	*p = x
+	return p
+}
+
+func (x ReplaceUsersRequest_Kind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ReplaceUsersRequest_Kind) Descriptor() protoreflect.EnumDescriptor {
+	return file_gateway_migrationpb_migration_proto_enumTypes[0].Descriptor()
+}
+
+func (ReplaceUsersRequest_Kind) Type() protoreflect.EnumType {
+	return &file_gateway_migrationpb_migration_proto_enumTypes[0]
+}
+
+func (x ReplaceUsersRequest_Kind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ReplaceUsersRequest_Kind.Descriptor instead.
+func (ReplaceUsersRequest_Kind) EnumDescriptor() ([]byte, []int) {
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{5, 0}
+}
+
 type StandbyStatus_State int32
 
 const (
@@ -37,6 +89,8 @@ const (
 	// ENDED marks an earlier copy, which never follows again.
 	StandbyStatus_ENDED    StandbyStatus_State = 5
 	StandbyStatus_PROMOTED StandbyStatus_State = 6
+	// STOPPED means that the source does not continue the copy. See problem.
+	StandbyStatus_STOPPED StandbyStatus_State = 7
 )
 
 // Enum value maps for StandbyStatus_State.
@@ -49,6 +103,7 @@ var (
 		4: "DIFFERS",
 		5: "ENDED",
 		6: "PROMOTED",
+		7: "STOPPED",
 	}
 	StandbyStatus_State_value = map[string]int32{
 		"WAITING":     0,
@@ -58,6 +113,7 @@ var (
 		"DIFFERS":     4,
 		"ENDED":       5,
 		"PROMOTED":    6,
+		"STOPPED":     7,
 	}
 )
 
@@ -72,11 +128,11 @@ func (x StandbyStatus_State) String() string {
 }
 
 func (StandbyStatus_State) Descriptor() protoreflect.EnumDescriptor {
-	return file_gateway_migrationpb_migration_proto_enumTypes[0].Descriptor()
+	return file_gateway_migrationpb_migration_proto_enumTypes[1].Descriptor()
 }
 
 func (StandbyStatus_State) Type() protoreflect.EnumType {
-	return &file_gateway_migrationpb_migration_proto_enumTypes[0]
+	return &file_gateway_migrationpb_migration_proto_enumTypes[1]
 }
 
 func (x StandbyStatus_State) Number() protoreflect.EnumNumber {
@@ -85,7 +141,7 @@ func (x StandbyStatus_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use StandbyStatus_State.Descriptor instead.
 func (StandbyStatus_State) EnumDescriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{24, 0}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{26, 0}
 }
 
 type Source struct {
@@ -256,7 +312,12 @@ type StatusResponse struct {
 	// compacted less.
 	PurgedRevision int64 `protobuf:"varint,20,opt,name=purged_revision,json=purgedRevision,proto3" json:"purged_revision,omitempty"`
 	// followed_purge is the number of the source's last purge that the cluster has repeated, or 0.
-	FollowedPurge int64 `protobuf:"varint,21,opt,name=followed_purge,json=followedPurge,proto3" json:"followed_purge,omitempty"`
+	FollowedPurge int64  `protobuf:"varint,21,opt,name=followed_purge,json=followedPurge,proto3" json:"followed_purge,omitempty"`
+	Users         *Users `protobuf:"bytes,10,opt,name=users,proto3" json:"users,omitempty"`
+	// is_mirror is set if the migration is that of "pebbledash mirror".
+	IsMirror bool `protobuf:"varint,11,opt,name=is_mirror,json=isMirror,proto3" json:"is_mirror,omitempty"`
+	// process_id is random. It tells a mirror that an address leads to itself.
+	ProcessId     uint64 `protobuf:"fixed64,12,opt,name=process_id,json=processId,proto3" json:"process_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -368,6 +429,188 @@ func (x *StatusResponse) GetFollowedPurge() int64 {
 	return 0
 }
 
+func (x *StatusResponse) GetUsers() *Users {
+	if x != nil {
+		return x.Users
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetIsMirror() bool {
+	if x != nil {
+		return x.IsMirror
+	}
+	return false
+}
+
+func (x *StatusResponse) GetProcessId() uint64 {
+	if x != nil {
+		return x.ProcessId
+	}
+	return 0
+}
+
+// Users describes the destination's copy of the source's users and roles.
+type Users struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Enabled bool                   `protobuf:"varint,1,opt,name=enabled,proto3" json:"enabled,omitempty"`
+	// revision is the source's auth revision.
+	Revision uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	// outdated is set while the cluster admits nobody.
+	Outdated bool `protobuf:"varint,3,opt,name=outdated,proto3" json:"outdated,omitempty"`
+	// unconfirmed is set while it refuses passwords that may have changed.
+	Unconfirmed   bool `protobuf:"varint,4,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Users) Reset() {
+	*x = Users{}
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Users) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Users) ProtoMessage() {}
+
+func (x *Users) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Users.ProtoReflect.Descriptor instead.
+func (*Users) Descriptor() ([]byte, []int) {
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Users) GetEnabled() bool {
+	if x != nil {
+		return x.Enabled
+	}
+	return false
+}
+
+func (x *Users) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *Users) GetOutdated() bool {
+	if x != nil {
+		return x.Outdated
+	}
+	return false
+}
+
+func (x *Users) GetUnconfirmed() bool {
+	if x != nil {
+		return x.Unconfirmed
+	}
+	return false
+}
+
+type ReplaceUsersRequest struct {
+	state     protoimpl.MessageState   `protogen:"open.v1"`
+	ClusterId uint64                   `protobuf:"varint,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Kind      ReplaceUsersRequest_Kind `protobuf:"varint,2,opt,name=kind,proto3,enum=pebbledash.migration.ReplaceUsersRequest_Kind" json:"kind,omitempty"`
+	Rows      []*Row                   `protobuf:"bytes,3,rep,name=rows,proto3" json:"rows,omitempty"`
+	// source_revision is the date of new grants.
+	SourceRevision int64 `protobuf:"varint,4,opt,name=source_revision,json=sourceRevision,proto3" json:"source_revision,omitempty"`
+	// passwords_may_differ is set if the source was restored, so that an equal auth
+	// revision proves nothing.
+	PasswordsMayDiffer bool `protobuf:"varint,5,opt,name=passwords_may_differ,json=passwordsMayDiffer,proto3" json:"passwords_may_differ,omitempty"`
+	// has_password is set if the caller can log in as one of these users. Otherwise the
+	// request fails unless its certificate will admit it.
+	HasPassword   bool `protobuf:"varint,6,opt,name=has_password,json=hasPassword,proto3" json:"has_password,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReplaceUsersRequest) Reset() {
+	*x = ReplaceUsersRequest{}
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReplaceUsersRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReplaceUsersRequest) ProtoMessage() {}
+
+func (x *ReplaceUsersRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReplaceUsersRequest.ProtoReflect.Descriptor instead.
+func (*ReplaceUsersRequest) Descriptor() ([]byte, []int) {
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ReplaceUsersRequest) GetClusterId() uint64 {
+	if x != nil {
+		return x.ClusterId
+	}
+	return 0
+}
+
+func (x *ReplaceUsersRequest) GetKind() ReplaceUsersRequest_Kind {
+	if x != nil {
+		return x.Kind
+	}
+	return ReplaceUsersRequest_WHOLE
+}
+
+func (x *ReplaceUsersRequest) GetRows() []*Row {
+	if x != nil {
+		return x.Rows
+	}
+	return nil
+}
+
+func (x *ReplaceUsersRequest) GetSourceRevision() int64 {
+	if x != nil {
+		return x.SourceRevision
+	}
+	return 0
+}
+
+func (x *ReplaceUsersRequest) GetPasswordsMayDiffer() bool {
+	if x != nil {
+		return x.PasswordsMayDiffer
+	}
+	return false
+}
+
+func (x *ReplaceUsersRequest) GetHasPassword() bool {
+	if x != nil {
+		return x.HasPassword
+	}
+	return false
+}
+
 // Gap is a range of revisions that the source has compacted before they were copied.
 type Gap struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -382,7 +625,7 @@ type Gap struct {
 
 func (x *Gap) Reset() {
 	*x = Gap{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[4]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -394,7 +637,7 @@ func (x *Gap) String() string {
 func (*Gap) ProtoMessage() {}
 
 func (x *Gap) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[4]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -407,7 +650,7 @@ func (x *Gap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Gap.ProtoReflect.Descriptor instead.
 func (*Gap) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{4}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Gap) GetFrom() int64 {
@@ -455,7 +698,7 @@ type MirrorRequest struct {
 
 func (x *MirrorRequest) Reset() {
 	*x = MirrorRequest{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[5]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -467,7 +710,7 @@ func (x *MirrorRequest) String() string {
 func (*MirrorRequest) ProtoMessage() {}
 
 func (x *MirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[5]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -480,7 +723,7 @@ func (x *MirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorRequest.ProtoReflect.Descriptor instead.
 func (*MirrorRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{5}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *MirrorRequest) GetClusterId() uint64 {
@@ -543,7 +786,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[6]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -555,7 +798,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[6]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -568,7 +811,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{6}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Lease) GetId() int64 {
@@ -595,7 +838,7 @@ type Revision struct {
 
 func (x *Revision) Reset() {
 	*x = Revision{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[7]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -607,7 +850,7 @@ func (x *Revision) String() string {
 func (*Revision) ProtoMessage() {}
 
 func (x *Revision) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[7]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -620,7 +863,7 @@ func (x *Revision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Revision.ProtoReflect.Descriptor instead.
 func (*Revision) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{7}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Revision) GetRevision() int64 {
@@ -653,7 +896,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[8]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -665,7 +908,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[8]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -678,7 +921,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{8}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Change) GetSub() int64 {
@@ -740,7 +983,7 @@ type MirrorResponse struct {
 
 func (x *MirrorResponse) Reset() {
 	*x = MirrorResponse{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[9]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -752,7 +995,7 @@ func (x *MirrorResponse) String() string {
 func (*MirrorResponse) ProtoMessage() {}
 
 func (x *MirrorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[9]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -765,7 +1008,7 @@ func (x *MirrorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorResponse.ProtoReflect.Descriptor instead.
 func (*MirrorResponse) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{9}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *MirrorResponse) GetRevision() int64 {
@@ -788,7 +1031,7 @@ type FinishRequest struct {
 
 func (x *FinishRequest) Reset() {
 	*x = FinishRequest{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[10]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -800,7 +1043,7 @@ func (x *FinishRequest) String() string {
 func (*FinishRequest) ProtoMessage() {}
 
 func (x *FinishRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[10]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -813,7 +1056,7 @@ func (x *FinishRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRequest.ProtoReflect.Descriptor instead.
 func (*FinishRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{10}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *FinishRequest) GetClusterId() uint64 {
@@ -847,7 +1090,7 @@ type Row struct {
 
 func (x *Row) Reset() {
 	*x = Row{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[11]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -859,7 +1102,7 @@ func (x *Row) String() string {
 func (*Row) ProtoMessage() {}
 
 func (x *Row) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[11]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -872,7 +1115,7 @@ func (x *Row) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Row.ProtoReflect.Descriptor instead.
 func (*Row) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{11}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Row) GetKey() string {
@@ -898,7 +1141,7 @@ type FinishResponse struct {
 
 func (x *FinishResponse) Reset() {
 	*x = FinishResponse{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[12]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -910,7 +1153,7 @@ func (x *FinishResponse) String() string {
 func (*FinishResponse) ProtoMessage() {}
 
 func (x *FinishResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[12]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -923,7 +1166,7 @@ func (x *FinishResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishResponse.ProtoReflect.Descriptor instead.
 func (*FinishResponse) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{12}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *FinishResponse) GetHeader() *etcdserverpb.ResponseHeader {
@@ -941,7 +1184,7 @@ type AbortRequest struct {
 
 func (x *AbortRequest) Reset() {
 	*x = AbortRequest{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[13]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -953,7 +1196,7 @@ func (x *AbortRequest) String() string {
 func (*AbortRequest) ProtoMessage() {}
 
 func (x *AbortRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[13]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -966,7 +1209,7 @@ func (x *AbortRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortRequest.ProtoReflect.Descriptor instead.
 func (*AbortRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{13}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{15}
 }
 
 type AbortResponse struct {
@@ -978,7 +1221,7 @@ type AbortResponse struct {
 
 func (x *AbortResponse) Reset() {
 	*x = AbortResponse{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[14]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -990,7 +1233,7 @@ func (x *AbortResponse) String() string {
 func (*AbortResponse) ProtoMessage() {}
 
 func (x *AbortResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[14]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1003,7 +1246,7 @@ func (x *AbortResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortResponse.ProtoReflect.Descriptor instead.
 func (*AbortResponse) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{14}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AbortResponse) GetHeader() *etcdserverpb.ResponseHeader {
@@ -1026,7 +1269,7 @@ type SightRequest struct {
 
 func (x *SightRequest) Reset() {
 	*x = SightRequest{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[15]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1038,7 +1281,7 @@ func (x *SightRequest) String() string {
 func (*SightRequest) ProtoMessage() {}
 
 func (x *SightRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[15]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1051,7 +1294,7 @@ func (x *SightRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SightRequest.ProtoReflect.Descriptor instead.
 func (*SightRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{15}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SightRequest) GetClusterId() uint64 {
@@ -1083,7 +1326,7 @@ type SightResponse struct {
 
 func (x *SightResponse) Reset() {
 	*x = SightResponse{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[16]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1095,7 +1338,7 @@ func (x *SightResponse) String() string {
 func (*SightResponse) ProtoMessage() {}
 
 func (x *SightResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[16]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1108,7 +1351,7 @@ func (x *SightResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SightResponse.ProtoReflect.Descriptor instead.
 func (*SightResponse) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{16}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{18}
 }
 
 // PurgesRequest selects the purges that have a greater number and a greater revision.
@@ -1122,7 +1365,7 @@ type PurgesRequest struct {
 
 func (x *PurgesRequest) Reset() {
 	*x = PurgesRequest{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[17]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1134,7 +1377,7 @@ func (x *PurgesRequest) String() string {
 func (*PurgesRequest) ProtoMessage() {}
 
 func (x *PurgesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[17]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1147,7 +1390,7 @@ func (x *PurgesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgesRequest.ProtoReflect.Descriptor instead.
 func (*PurgesRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{17}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PurgesRequest) GetAfterNumber() int64 {
@@ -1174,7 +1417,7 @@ type PurgesResponse struct {
 
 func (x *PurgesResponse) Reset() {
 	*x = PurgesResponse{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[18]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1186,7 +1429,7 @@ func (x *PurgesResponse) String() string {
 func (*PurgesResponse) ProtoMessage() {}
 
 func (x *PurgesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[18]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1199,7 +1442,7 @@ func (x *PurgesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgesResponse.ProtoReflect.Descriptor instead.
 func (*PurgesResponse) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{18}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PurgesResponse) GetPurges() []*Purge {
@@ -1221,7 +1464,7 @@ type Purge struct {
 
 func (x *Purge) Reset() {
 	*x = Purge{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[19]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1233,7 +1476,7 @@ func (x *Purge) String() string {
 func (*Purge) ProtoMessage() {}
 
 func (x *Purge) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[19]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1246,7 +1489,7 @@ func (x *Purge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Purge.ProtoReflect.Descriptor instead.
 func (*Purge) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{19}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Purge) GetNumber() int64 {
@@ -1281,7 +1524,7 @@ type Span struct {
 
 func (x *Span) Reset() {
 	*x = Span{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[20]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1293,7 +1536,7 @@ func (x *Span) String() string {
 func (*Span) ProtoMessage() {}
 
 func (x *Span) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[20]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1306,7 +1549,7 @@ func (x *Span) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Span.ProtoReflect.Descriptor instead.
 func (*Span) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{20}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Span) GetKey() []byte {
@@ -1333,7 +1576,7 @@ type FollowPurgeRequest struct {
 
 func (x *FollowPurgeRequest) Reset() {
 	*x = FollowPurgeRequest{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[21]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1345,7 +1588,7 @@ func (x *FollowPurgeRequest) String() string {
 func (*FollowPurgeRequest) ProtoMessage() {}
 
 func (x *FollowPurgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[21]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1358,7 +1601,7 @@ func (x *FollowPurgeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowPurgeRequest.ProtoReflect.Descriptor instead.
 func (*FollowPurgeRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{21}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *FollowPurgeRequest) GetClusterId() uint64 {
@@ -1383,7 +1626,7 @@ type FollowPurgeResponse struct {
 
 func (x *FollowPurgeResponse) Reset() {
 	*x = FollowPurgeResponse{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[22]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1395,7 +1638,7 @@ func (x *FollowPurgeResponse) String() string {
 func (*FollowPurgeResponse) ProtoMessage() {}
 
 func (x *FollowPurgeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[22]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1408,7 +1651,7 @@ func (x *FollowPurgeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowPurgeResponse.ProtoReflect.Descriptor instead.
 func (*FollowPurgeResponse) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{22}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{24}
 }
 
 type StandbyStatusRequest struct {
@@ -1419,7 +1662,7 @@ type StandbyStatusRequest struct {
 
 func (x *StandbyStatusRequest) Reset() {
 	*x = StandbyStatusRequest{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[23]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1431,7 +1674,7 @@ func (x *StandbyStatusRequest) String() string {
 func (*StandbyStatusRequest) ProtoMessage() {}
 
 func (x *StandbyStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[23]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1444,7 +1687,7 @@ func (x *StandbyStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StandbyStatusRequest.ProtoReflect.Descriptor instead.
 func (*StandbyStatusRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{23}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{25}
 }
 
 // StandbyStatus describes a mirror. Times that are unknown are 0.
@@ -1469,14 +1712,22 @@ type StandbyStatus struct {
 	// comparison is the last one, if any.
 	Comparison *Comparison `protobuf:"bytes,11,opt,name=comparison,proto3" json:"comparison,omitempty"`
 	// admits says, for people, whose certificates the mirror admits, and how to name others.
-	Admits        []string `protobuf:"bytes,20,rep,name=admits,proto3" json:"admits,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Admits []string `protobuf:"bytes,20,rep,name=admits,proto3" json:"admits,omitempty"`
+	// advice says what to do about problem.
+	Advice string `protobuf:"bytes,24,opt,name=advice,proto3" json:"advice,omitempty"`
+	// source_alarms holds the source's alarms, such as NOSPACE.
+	SourceAlarms []string `protobuf:"bytes,21,rep,name=source_alarms,json=sourceAlarms,proto3" json:"source_alarms,omitempty"`
+	// users describes the copy of the source's users.
+	Users *Users `protobuf:"bytes,22,opt,name=users,proto3" json:"users,omitempty"`
+	// source_returned is set while the source of a promoted mirror serves clients.
+	SourceReturned bool `protobuf:"varint,23,opt,name=source_returned,json=sourceReturned,proto3" json:"source_returned,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *StandbyStatus) Reset() {
 	*x = StandbyStatus{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[24]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1488,7 +1739,7 @@ func (x *StandbyStatus) String() string {
 func (*StandbyStatus) ProtoMessage() {}
 
 func (x *StandbyStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[24]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1501,7 +1752,7 @@ func (x *StandbyStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StandbyStatus.ProtoReflect.Descriptor instead.
 func (*StandbyStatus) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{24}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *StandbyStatus) GetState() StandbyStatus_State {
@@ -1588,6 +1839,34 @@ func (x *StandbyStatus) GetAdmits() []string {
 	return nil
 }
 
+func (x *StandbyStatus) GetAdvice() string {
+	if x != nil {
+		return x.Advice
+	}
+	return ""
+}
+
+func (x *StandbyStatus) GetSourceAlarms() []string {
+	if x != nil {
+		return x.SourceAlarms
+	}
+	return nil
+}
+
+func (x *StandbyStatus) GetUsers() *Users {
+	if x != nil {
+		return x.Users
+	}
+	return nil
+}
+
+func (x *StandbyStatus) GetSourceReturned() bool {
+	if x != nil {
+		return x.SourceReturned
+	}
+	return false
+}
+
 type CompareRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -1596,7 +1875,7 @@ type CompareRequest struct {
 
 func (x *CompareRequest) Reset() {
 	*x = CompareRequest{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[25]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1608,7 +1887,7 @@ func (x *CompareRequest) String() string {
 func (*CompareRequest) ProtoMessage() {}
 
 func (x *CompareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[25]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1621,7 +1900,7 @@ func (x *CompareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareRequest.ProtoReflect.Descriptor instead.
 func (*CompareRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{25}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{27}
 }
 
 // Comparison holds the results of HashKV at one revision.
@@ -1637,7 +1916,7 @@ type Comparison struct {
 
 func (x *Comparison) Reset() {
 	*x = Comparison{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[26]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1649,7 +1928,7 @@ func (x *Comparison) String() string {
 func (*Comparison) ProtoMessage() {}
 
 func (x *Comparison) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[26]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1662,7 +1941,7 @@ func (x *Comparison) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Comparison.ProtoReflect.Descriptor instead.
 func (*Comparison) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{26}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Comparison) GetTimeUnixMs() int64 {
@@ -1698,14 +1977,16 @@ type PromoteRequest struct {
 	// bump_revision is added to the highest revision that the source is known to have given. With 0, the clock decides.
 	BumpRevision int64 `protobuf:"varint,1,opt,name=bump_revision,json=bumpRevision,proto3" json:"bump_revision,omitempty"`
 	// dry_run only makes the checks.
-	DryRun        bool `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	DryRun bool `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// source_lost declares that a source which is silent, or hidden by a proxy, is gone for good.
+	SourceLost    bool `protobuf:"varint,3,opt,name=source_lost,json=sourceLost,proto3" json:"source_lost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PromoteRequest) Reset() {
 	*x = PromoteRequest{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[27]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1717,7 +1998,7 @@ func (x *PromoteRequest) String() string {
 func (*PromoteRequest) ProtoMessage() {}
 
 func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[27]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1730,7 +2011,7 @@ func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteRequest.ProtoReflect.Descriptor instead.
 func (*PromoteRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{27}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *PromoteRequest) GetBumpRevision() int64 {
@@ -1741,6 +2022,58 @@ func (x *PromoteRequest) GetBumpRevision() int64 {
 }
 
 func (x *PromoteRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *PromoteRequest) GetSourceLost() bool {
+	if x != nil {
+		return x.SourceLost
+	}
+	return false
+}
+
+type ResetRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// dry_run only makes the checks.
+	DryRun        bool `protobuf:"varint,1,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResetRequest) Reset() {
+	*x = ResetRequest{}
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResetRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResetRequest) ProtoMessage() {}
+
+func (x *ResetRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResetRequest.ProtoReflect.Descriptor instead.
+func (*ResetRequest) Descriptor() ([]byte, []int) {
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *ResetRequest) GetDryRun() bool {
 	if x != nil {
 		return x.DryRun
 	}
@@ -1759,7 +2092,7 @@ const file_gateway_migrationpb_migration_proto_rawDesc = "" +
 	"\fBeginRequest\x124\n" +
 	"\x06source\x18\x01 \x01(\v2\x1c.pebbledash.migration.SourceR\x06source\x12\x12\n" +
 	"\x04base\x18\x02 \x01(\x03R\x04base\"\x0f\n" +
-	"\rStatusRequest\"\xa9\x03\n" +
+	"\rStatusRequest\"\x98\x04\n" +
 	"\x0eStatusResponse\x124\n" +
 	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\x12\x0e\n" +
 	"\x02on\x18\x02 \x01(\bR\x02on\x124\n" +
@@ -1771,7 +2104,30 @@ const file_gateway_migrationpb_migration_proto_rawDesc = "" +
 	"\agap_end\x18\b \x01(\x03R\x06gapEnd\x12-\n" +
 	"\x04gaps\x18\t \x03(\v2\x19.pebbledash.migration.GapR\x04gaps\x12'\n" +
 	"\x0fpurged_revision\x18\x14 \x01(\x03R\x0epurgedRevision\x12%\n" +
-	"\x0efollowed_purge\x18\x15 \x01(\x03R\rfollowedPurge\"K\n" +
+	"\x0efollowed_purge\x18\x15 \x01(\x03R\rfollowedPurge\x121\n" +
+	"\x05users\x18\n" +
+	" \x01(\v2\x1b.pebbledash.migration.UsersR\x05users\x12\x1b\n" +
+	"\tis_mirror\x18\v \x01(\bR\bisMirror\x12\x1d\n" +
+	"\n" +
+	"process_id\x18\f \x01(\x06R\tprocessId\"{\n" +
+	"\x05Users\x12\x18\n" +
+	"\aenabled\x18\x01 \x01(\bR\aenabled\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x1a\n" +
+	"\boutdated\x18\x03 \x01(\bR\boutdated\x12 \n" +
+	"\vunconfirmed\x18\x04 \x01(\bR\vunconfirmed\"\xd2\x02\n" +
+	"\x13ReplaceUsersRequest\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12B\n" +
+	"\x04kind\x18\x02 \x01(\x0e2..pebbledash.migration.ReplaceUsersRequest.KindR\x04kind\x12-\n" +
+	"\x04rows\x18\x03 \x03(\v2\x19.pebbledash.migration.RowR\x04rows\x12'\n" +
+	"\x0fsource_revision\x18\x04 \x01(\x03R\x0esourceRevision\x120\n" +
+	"\x14passwords_may_differ\x18\x05 \x01(\bR\x12passwordsMayDiffer\x12!\n" +
+	"\fhas_password\x18\x06 \x01(\bR\vhasPassword\"+\n" +
+	"\x04Kind\x12\t\n" +
+	"\x05WHOLE\x10\x00\x12\n" +
+	"\n" +
+	"\x06LISTED\x10\x01\x12\f\n" +
+	"\bOUTDATED\x10\x02\"K\n" +
 	"\x03Gap\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x03R\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\x03R\x02to\x12 \n" +
@@ -1838,7 +2194,7 @@ const file_gateway_migrationpb_migration_proto_rawDesc = "" +
 	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x121\n" +
 	"\x05purge\x18\x02 \x01(\v2\x1b.pebbledash.migration.PurgeR\x05purge\"\x15\n" +
 	"\x13FollowPurgeResponse\"\x16\n" +
-	"\x14StandbyStatusRequest\"\xf3\x04\n" +
+	"\x14StandbyStatusRequest\"\x99\x06\n" +
 	"\rStandbyStatus\x12?\n" +
 	"\x05state\x18\x01 \x01(\x0e2).pebbledash.migration.StandbyStatus.StateR\x05state\x124\n" +
 	"\x06source\x18\x02 \x01(\v2\x1c.pebbledash.migration.SourceR\x06source\x12\x1a\n" +
@@ -1855,7 +2211,11 @@ const file_gateway_migrationpb_migration_proto_rawDesc = "" +
 	"\n" +
 	"comparison\x18\v \x01(\v2 .pebbledash.migration.ComparisonR\n" +
 	"comparison\x12\x16\n" +
-	"\x06admits\x18\x14 \x03(\tR\x06admits\"e\n" +
+	"\x06admits\x18\x14 \x03(\tR\x06admits\x12\x16\n" +
+	"\x06advice\x18\x18 \x01(\tR\x06advice\x12#\n" +
+	"\rsource_alarms\x18\x15 \x03(\tR\fsourceAlarms\x121\n" +
+	"\x05users\x18\x16 \x01(\v2\x1b.pebbledash.migration.UsersR\x05users\x12'\n" +
+	"\x0fsource_returned\x18\x17 \x01(\bR\x0esourceReturned\"r\n" +
 	"\x05State\x12\v\n" +
 	"\aWAITING\x10\x00\x12\v\n" +
 	"\aCOPYING\x10\x01\x12\x0f\n" +
@@ -1863,7 +2223,8 @@ const file_gateway_migrationpb_migration_proto_rawDesc = "" +
 	"\aIN_STEP\x10\x03\x12\v\n" +
 	"\aDIFFERS\x10\x04\x12\t\n" +
 	"\x05ENDED\x10\x05\x12\f\n" +
-	"\bPROMOTED\x10\x06\"\x10\n" +
+	"\bPROMOTED\x10\x06\x12\v\n" +
+	"\aSTOPPED\x10\a\"\x10\n" +
 	"\x0eCompareRequest\"\x7f\n" +
 	"\n" +
 	"Comparison\x12 \n" +
@@ -1872,23 +2233,29 @@ const file_gateway_migrationpb_migration_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x12\n" +
 	"\x04hash\x18\x03 \x01(\rR\x04hash\x12\x1f\n" +
 	"\vsource_hash\x18\x04 \x01(\rR\n" +
-	"sourceHash\"N\n" +
+	"sourceHash\"o\n" +
 	"\x0ePromoteRequest\x12#\n" +
 	"\rbump_revision\x18\x01 \x01(\x03R\fbumpRevision\x12\x17\n" +
-	"\adry_run\x18\x02 \x01(\bR\x06dryRun2\xce\x05\n" +
+	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12\x1f\n" +
+	"\vsource_lost\x18\x03 \x01(\bR\n" +
+	"sourceLost\"'\n" +
+	"\fResetRequest\x12\x17\n" +
+	"\adry_run\x18\x01 \x01(\bR\x06dryRun2\xb1\x06\n" +
 	"\tMigration\x12S\n" +
 	"\x05Begin\x12\".pebbledash.migration.BeginRequest\x1a$.pebbledash.migration.StatusResponse\"\x00\x12U\n" +
 	"\x06Status\x12#.pebbledash.migration.StatusRequest\x1a$.pebbledash.migration.StatusResponse\"\x00\x12Y\n" +
-	"\x06Mirror\x12#.pebbledash.migration.MirrorRequest\x1a$.pebbledash.migration.MirrorResponse\"\x00(\x010\x01\x12U\n" +
+	"\x06Mirror\x12#.pebbledash.migration.MirrorRequest\x1a$.pebbledash.migration.MirrorResponse\"\x00(\x010\x01\x12a\n" +
+	"\fReplaceUsers\x12).pebbledash.migration.ReplaceUsersRequest\x1a$.pebbledash.migration.StatusResponse\"\x00\x12U\n" +
 	"\x06Finish\x12#.pebbledash.migration.FinishRequest\x1a$.pebbledash.migration.FinishResponse\"\x00\x12R\n" +
 	"\x05Abort\x12\".pebbledash.migration.AbortRequest\x1a#.pebbledash.migration.AbortResponse\"\x00\x12R\n" +
 	"\x05Sight\x12\".pebbledash.migration.SightRequest\x1a#.pebbledash.migration.SightResponse\"\x00\x12U\n" +
 	"\x06Purges\x12#.pebbledash.migration.PurgesRequest\x1a$.pebbledash.migration.PurgesResponse\"\x00\x12d\n" +
-	"\vFollowPurge\x12(.pebbledash.migration.FollowPurgeRequest\x1a).pebbledash.migration.FollowPurgeResponse\"\x002\x93\x02\n" +
+	"\vFollowPurge\x12(.pebbledash.migration.FollowPurgeRequest\x1a).pebbledash.migration.FollowPurgeResponse\"\x002\xe7\x02\n" +
 	"\aStandby\x12[\n" +
 	"\x06Status\x12*.pebbledash.migration.StandbyStatusRequest\x1a#.pebbledash.migration.StandbyStatus\"\x00\x12S\n" +
 	"\aCompare\x12$.pebbledash.migration.CompareRequest\x1a .pebbledash.migration.Comparison\"\x00\x12V\n" +
-	"\aPromote\x12$.pebbledash.migration.PromoteRequest\x1a#.pebbledash.migration.StandbyStatus\"\x00B6Z4github.com/pebbledash/pebbledash/gateway/migrationpbb\x06proto3"
+	"\aPromote\x12$.pebbledash.migration.PromoteRequest\x1a#.pebbledash.migration.StandbyStatus\"\x00\x12R\n" +
+	"\x05Reset\x12\".pebbledash.migration.ResetRequest\x1a#.pebbledash.migration.StandbyStatus\"\x00B6Z4github.com/pebbledash/pebbledash/gateway/migrationpbb\x06proto3"
 
 var (
 	file_gateway_migrationpb_migration_proto_rawDescOnce sync.Once
@@ -1902,85 +2269,97 @@ func file_gateway_migrationpb_migration_proto_rawDescGZIP() []byte {
 	return file_gateway_migrationpb_migration_proto_rawDescData
 }
 
-var file_gateway_migrationpb_migration_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_gateway_migrationpb_migration_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_gateway_migrationpb_migration_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_gateway_migrationpb_migration_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_gateway_migrationpb_migration_proto_goTypes = []any{
-	(StandbyStatus_State)(0),            // 0: pebbledash.migration.StandbyStatus.State
-	(*Source)(nil),                      // 1: pebbledash.migration.Source
-	(*BeginRequest)(nil),                // 2: pebbledash.migration.BeginRequest
-	(*StatusRequest)(nil),               // 3: pebbledash.migration.StatusRequest
-	(*StatusResponse)(nil),              // 4: pebbledash.migration.StatusResponse
-	(*Gap)(nil),                         // 5: pebbledash.migration.Gap
-	(*MirrorRequest)(nil),               // 6: pebbledash.migration.MirrorRequest
-	(*Lease)(nil),                       // 7: pebbledash.migration.Lease
-	(*Revision)(nil),                    // 8: pebbledash.migration.Revision
-	(*Change)(nil),                      // 9: pebbledash.migration.Change
-	(*MirrorResponse)(nil),              // 10: pebbledash.migration.MirrorResponse
-	(*FinishRequest)(nil),               // 11: pebbledash.migration.FinishRequest
-	(*Row)(nil),                         // 12: pebbledash.migration.Row
-	(*FinishResponse)(nil),              // 13: pebbledash.migration.FinishResponse
-	(*AbortRequest)(nil),                // 14: pebbledash.migration.AbortRequest
-	(*AbortResponse)(nil),               // 15: pebbledash.migration.AbortResponse
-	(*SightRequest)(nil),                // 16: pebbledash.migration.SightRequest
-	(*SightResponse)(nil),               // 17: pebbledash.migration.SightResponse
-	(*PurgesRequest)(nil),               // 18: pebbledash.migration.PurgesRequest
-	(*PurgesResponse)(nil),              // 19: pebbledash.migration.PurgesResponse
-	(*Purge)(nil),                       // 20: pebbledash.migration.Purge
-	(*Span)(nil),                        // 21: pebbledash.migration.Span
-	(*FollowPurgeRequest)(nil),          // 22: pebbledash.migration.FollowPurgeRequest
-	(*FollowPurgeResponse)(nil),         // 23: pebbledash.migration.FollowPurgeResponse
-	(*StandbyStatusRequest)(nil),        // 24: pebbledash.migration.StandbyStatusRequest
-	(*StandbyStatus)(nil),               // 25: pebbledash.migration.StandbyStatus
-	(*CompareRequest)(nil),              // 26: pebbledash.migration.CompareRequest
-	(*Comparison)(nil),                  // 27: pebbledash.migration.Comparison
-	(*PromoteRequest)(nil),              // 28: pebbledash.migration.PromoteRequest
-	(*etcdserverpb.ResponseHeader)(nil), // 29: etcdserverpb.ResponseHeader
+	(ReplaceUsersRequest_Kind)(0),       // 0: pebbledash.migration.ReplaceUsersRequest.Kind
+	(StandbyStatus_State)(0),            // 1: pebbledash.migration.StandbyStatus.State
+	(*Source)(nil),                      // 2: pebbledash.migration.Source
+	(*BeginRequest)(nil),                // 3: pebbledash.migration.BeginRequest
+	(*StatusRequest)(nil),               // 4: pebbledash.migration.StatusRequest
+	(*StatusResponse)(nil),              // 5: pebbledash.migration.StatusResponse
+	(*Users)(nil),                       // 6: pebbledash.migration.Users
+	(*ReplaceUsersRequest)(nil),         // 7: pebbledash.migration.ReplaceUsersRequest
+	(*Gap)(nil),                         // 8: pebbledash.migration.Gap
+	(*MirrorRequest)(nil),               // 9: pebbledash.migration.MirrorRequest
+	(*Lease)(nil),                       // 10: pebbledash.migration.Lease
+	(*Revision)(nil),                    // 11: pebbledash.migration.Revision
+	(*Change)(nil),                      // 12: pebbledash.migration.Change
+	(*MirrorResponse)(nil),              // 13: pebbledash.migration.MirrorResponse
+	(*FinishRequest)(nil),               // 14: pebbledash.migration.FinishRequest
+	(*Row)(nil),                         // 15: pebbledash.migration.Row
+	(*FinishResponse)(nil),              // 16: pebbledash.migration.FinishResponse
+	(*AbortRequest)(nil),                // 17: pebbledash.migration.AbortRequest
+	(*AbortResponse)(nil),               // 18: pebbledash.migration.AbortResponse
+	(*SightRequest)(nil),                // 19: pebbledash.migration.SightRequest
+	(*SightResponse)(nil),               // 20: pebbledash.migration.SightResponse
+	(*PurgesRequest)(nil),               // 21: pebbledash.migration.PurgesRequest
+	(*PurgesResponse)(nil),              // 22: pebbledash.migration.PurgesResponse
+	(*Purge)(nil),                       // 23: pebbledash.migration.Purge
+	(*Span)(nil),                        // 24: pebbledash.migration.Span
+	(*FollowPurgeRequest)(nil),          // 25: pebbledash.migration.FollowPurgeRequest
+	(*FollowPurgeResponse)(nil),         // 26: pebbledash.migration.FollowPurgeResponse
+	(*StandbyStatusRequest)(nil),        // 27: pebbledash.migration.StandbyStatusRequest
+	(*StandbyStatus)(nil),               // 28: pebbledash.migration.StandbyStatus
+	(*CompareRequest)(nil),              // 29: pebbledash.migration.CompareRequest
+	(*Comparison)(nil),                  // 30: pebbledash.migration.Comparison
+	(*PromoteRequest)(nil),              // 31: pebbledash.migration.PromoteRequest
+	(*ResetRequest)(nil),                // 32: pebbledash.migration.ResetRequest
+	(*etcdserverpb.ResponseHeader)(nil), // 33: etcdserverpb.ResponseHeader
 }
 var file_gateway_migrationpb_migration_proto_depIdxs = []int32{
-	1,  // 0: pebbledash.migration.BeginRequest.source:type_name -> pebbledash.migration.Source
-	29, // 1: pebbledash.migration.StatusResponse.header:type_name -> etcdserverpb.ResponseHeader
-	1,  // 2: pebbledash.migration.StatusResponse.source:type_name -> pebbledash.migration.Source
-	5,  // 3: pebbledash.migration.StatusResponse.gaps:type_name -> pebbledash.migration.Gap
-	7,  // 4: pebbledash.migration.MirrorRequest.grants:type_name -> pebbledash.migration.Lease
-	8,  // 5: pebbledash.migration.MirrorRequest.revisions:type_name -> pebbledash.migration.Revision
-	9,  // 6: pebbledash.migration.Revision.changes:type_name -> pebbledash.migration.Change
-	12, // 7: pebbledash.migration.FinishRequest.users:type_name -> pebbledash.migration.Row
-	29, // 8: pebbledash.migration.FinishResponse.header:type_name -> etcdserverpb.ResponseHeader
-	29, // 9: pebbledash.migration.AbortResponse.header:type_name -> etcdserverpb.ResponseHeader
-	20, // 10: pebbledash.migration.PurgesResponse.purges:type_name -> pebbledash.migration.Purge
-	21, // 11: pebbledash.migration.Purge.spans:type_name -> pebbledash.migration.Span
-	20, // 12: pebbledash.migration.FollowPurgeRequest.purge:type_name -> pebbledash.migration.Purge
-	0,  // 13: pebbledash.migration.StandbyStatus.state:type_name -> pebbledash.migration.StandbyStatus.State
-	1,  // 14: pebbledash.migration.StandbyStatus.source:type_name -> pebbledash.migration.Source
-	5,  // 15: pebbledash.migration.StandbyStatus.gaps:type_name -> pebbledash.migration.Gap
-	27, // 16: pebbledash.migration.StandbyStatus.comparison:type_name -> pebbledash.migration.Comparison
-	2,  // 17: pebbledash.migration.Migration.Begin:input_type -> pebbledash.migration.BeginRequest
-	3,  // 18: pebbledash.migration.Migration.Status:input_type -> pebbledash.migration.StatusRequest
-	6,  // 19: pebbledash.migration.Migration.Mirror:input_type -> pebbledash.migration.MirrorRequest
-	11, // 20: pebbledash.migration.Migration.Finish:input_type -> pebbledash.migration.FinishRequest
-	14, // 21: pebbledash.migration.Migration.Abort:input_type -> pebbledash.migration.AbortRequest
-	16, // 22: pebbledash.migration.Migration.Sight:input_type -> pebbledash.migration.SightRequest
-	18, // 23: pebbledash.migration.Migration.Purges:input_type -> pebbledash.migration.PurgesRequest
-	22, // 24: pebbledash.migration.Migration.FollowPurge:input_type -> pebbledash.migration.FollowPurgeRequest
-	24, // 25: pebbledash.migration.Standby.Status:input_type -> pebbledash.migration.StandbyStatusRequest
-	26, // 26: pebbledash.migration.Standby.Compare:input_type -> pebbledash.migration.CompareRequest
-	28, // 27: pebbledash.migration.Standby.Promote:input_type -> pebbledash.migration.PromoteRequest
-	4,  // 28: pebbledash.migration.Migration.Begin:output_type -> pebbledash.migration.StatusResponse
-	4,  // 29: pebbledash.migration.Migration.Status:output_type -> pebbledash.migration.StatusResponse
-	10, // 30: pebbledash.migration.Migration.Mirror:output_type -> pebbledash.migration.MirrorResponse
-	13, // 31: pebbledash.migration.Migration.Finish:output_type -> pebbledash.migration.FinishResponse
-	15, // 32: pebbledash.migration.Migration.Abort:output_type -> pebbledash.migration.AbortResponse
-	17, // 33: pebbledash.migration.Migration.Sight:output_type -> pebbledash.migration.SightResponse
-	19, // 34: pebbledash.migration.Migration.Purges:output_type -> pebbledash.migration.PurgesResponse
-	23, // 35: pebbledash.migration.Migration.FollowPurge:output_type -> pebbledash.migration.FollowPurgeResponse
-	25, // 36: pebbledash.migration.Standby.Status:output_type -> pebbledash.migration.StandbyStatus
-	27, // 37: pebbledash.migration.Standby.Compare:output_type -> pebbledash.migration.Comparison
-	25, // 38: pebbledash.migration.Standby.Promote:output_type -> pebbledash.migration.StandbyStatus
-	28, // [28:39] is the sub-list for method output_type
-	17, // [17:28] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	2,  // 0: pebbledash.migration.BeginRequest.source:type_name -> pebbledash.migration.Source
+	33, // 1: pebbledash.migration.StatusResponse.header:type_name -> etcdserverpb.ResponseHeader
+	2,  // 2: pebbledash.migration.StatusResponse.source:type_name -> pebbledash.migration.Source
+	8,  // 3: pebbledash.migration.StatusResponse.gaps:type_name -> pebbledash.migration.Gap
+	6,  // 4: pebbledash.migration.StatusResponse.users:type_name -> pebbledash.migration.Users
+	0,  // 5: pebbledash.migration.ReplaceUsersRequest.kind:type_name -> pebbledash.migration.ReplaceUsersRequest.Kind
+	15, // 6: pebbledash.migration.ReplaceUsersRequest.rows:type_name -> pebbledash.migration.Row
+	10, // 7: pebbledash.migration.MirrorRequest.grants:type_name -> pebbledash.migration.Lease
+	11, // 8: pebbledash.migration.MirrorRequest.revisions:type_name -> pebbledash.migration.Revision
+	12, // 9: pebbledash.migration.Revision.changes:type_name -> pebbledash.migration.Change
+	15, // 10: pebbledash.migration.FinishRequest.users:type_name -> pebbledash.migration.Row
+	33, // 11: pebbledash.migration.FinishResponse.header:type_name -> etcdserverpb.ResponseHeader
+	33, // 12: pebbledash.migration.AbortResponse.header:type_name -> etcdserverpb.ResponseHeader
+	23, // 13: pebbledash.migration.PurgesResponse.purges:type_name -> pebbledash.migration.Purge
+	24, // 14: pebbledash.migration.Purge.spans:type_name -> pebbledash.migration.Span
+	23, // 15: pebbledash.migration.FollowPurgeRequest.purge:type_name -> pebbledash.migration.Purge
+	1,  // 16: pebbledash.migration.StandbyStatus.state:type_name -> pebbledash.migration.StandbyStatus.State
+	2,  // 17: pebbledash.migration.StandbyStatus.source:type_name -> pebbledash.migration.Source
+	8,  // 18: pebbledash.migration.StandbyStatus.gaps:type_name -> pebbledash.migration.Gap
+	30, // 19: pebbledash.migration.StandbyStatus.comparison:type_name -> pebbledash.migration.Comparison
+	6,  // 20: pebbledash.migration.StandbyStatus.users:type_name -> pebbledash.migration.Users
+	3,  // 21: pebbledash.migration.Migration.Begin:input_type -> pebbledash.migration.BeginRequest
+	4,  // 22: pebbledash.migration.Migration.Status:input_type -> pebbledash.migration.StatusRequest
+	9,  // 23: pebbledash.migration.Migration.Mirror:input_type -> pebbledash.migration.MirrorRequest
+	7,  // 24: pebbledash.migration.Migration.ReplaceUsers:input_type -> pebbledash.migration.ReplaceUsersRequest
+	14, // 25: pebbledash.migration.Migration.Finish:input_type -> pebbledash.migration.FinishRequest
+	17, // 26: pebbledash.migration.Migration.Abort:input_type -> pebbledash.migration.AbortRequest
+	19, // 27: pebbledash.migration.Migration.Sight:input_type -> pebbledash.migration.SightRequest
+	21, // 28: pebbledash.migration.Migration.Purges:input_type -> pebbledash.migration.PurgesRequest
+	25, // 29: pebbledash.migration.Migration.FollowPurge:input_type -> pebbledash.migration.FollowPurgeRequest
+	27, // 30: pebbledash.migration.Standby.Status:input_type -> pebbledash.migration.StandbyStatusRequest
+	29, // 31: pebbledash.migration.Standby.Compare:input_type -> pebbledash.migration.CompareRequest
+	31, // 32: pebbledash.migration.Standby.Promote:input_type -> pebbledash.migration.PromoteRequest
+	32, // 33: pebbledash.migration.Standby.Reset:input_type -> pebbledash.migration.ResetRequest
+	5,  // 34: pebbledash.migration.Migration.Begin:output_type -> pebbledash.migration.StatusResponse
+	5,  // 35: pebbledash.migration.Migration.Status:output_type -> pebbledash.migration.StatusResponse
+	13, // 36: pebbledash.migration.Migration.Mirror:output_type -> pebbledash.migration.MirrorResponse
+	5,  // 37: pebbledash.migration.Migration.ReplaceUsers:output_type -> pebbledash.migration.StatusResponse
+	16, // 38: pebbledash.migration.Migration.Finish:output_type -> pebbledash.migration.FinishResponse
+	18, // 39: pebbledash.migration.Migration.Abort:output_type -> pebbledash.migration.AbortResponse
+	20, // 40: pebbledash.migration.Migration.Sight:output_type -> pebbledash.migration.SightResponse
+	22, // 41: pebbledash.migration.Migration.Purges:output_type -> pebbledash.migration.PurgesResponse
+	26, // 42: pebbledash.migration.Migration.FollowPurge:output_type -> pebbledash.migration.FollowPurgeResponse
+	28, // 43: pebbledash.migration.Standby.Status:output_type -> pebbledash.migration.StandbyStatus
+	30, // 44: pebbledash.migration.Standby.Compare:output_type -> pebbledash.migration.Comparison
+	28, // 45: pebbledash.migration.Standby.Promote:output_type -> pebbledash.migration.StandbyStatus
+	28, // 46: pebbledash.migration.Standby.Reset:output_type -> pebbledash.migration.StandbyStatus
+	34, // [34:47] is the sub-list for method output_type
+	21, // [21:34] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_gateway_migrationpb_migration_proto_init() }
@@ -1993,8 +2372,8 @@ func file_gateway_migrationpb_migration_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_gateway_migrationpb_migration_proto_rawDesc), len(file_gateway_migrationpb_migration_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   28,
+			NumEnums:      2,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -19,14 +19,15 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Migration_Begin_FullMethodName       = "/pebbledash.migration.Migration/Begin"
-	Migration_Status_FullMethodName      = "/pebbledash.migration.Migration/Status"
-	Migration_Mirror_FullMethodName      = "/pebbledash.migration.Migration/Mirror"
-	Migration_Finish_FullMethodName      = "/pebbledash.migration.Migration/Finish"
-	Migration_Abort_FullMethodName       = "/pebbledash.migration.Migration/Abort"
-	Migration_Sight_FullMethodName       = "/pebbledash.migration.Migration/Sight"
-	Migration_Purges_FullMethodName      = "/pebbledash.migration.Migration/Purges"
-	Migration_FollowPurge_FullMethodName = "/pebbledash.migration.Migration/FollowPurge"
+	Migration_Begin_FullMethodName        = "/pebbledash.migration.Migration/Begin"
+	Migration_Status_FullMethodName       = "/pebbledash.migration.Migration/Status"
+	Migration_Mirror_FullMethodName       = "/pebbledash.migration.Migration/Mirror"
+	Migration_ReplaceUsers_FullMethodName = "/pebbledash.migration.Migration/ReplaceUsers"
+	Migration_Finish_FullMethodName       = "/pebbledash.migration.Migration/Finish"
+	Migration_Abort_FullMethodName        = "/pebbledash.migration.Migration/Abort"
+	Migration_Sight_FullMethodName        = "/pebbledash.migration.Migration/Sight"
+	Migration_Purges_FullMethodName       = "/pebbledash.migration.Migration/Purges"
+	Migration_FollowPurge_FullMethodName  = "/pebbledash.migration.Migration/FollowPurge"
 )
 
 // MigrationClient is the client API for Migration service.
@@ -43,6 +44,9 @@ type MigrationClient interface {
 	// Mirror applies the source's changes. Each request is answered before the next is
 	// read.
 	Mirror(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[MirrorRequest, MirrorResponse], error)
+	// ReplaceUsers makes the users and roles those of the source. The answer has only
+	// header and users.
+	ReplaceUsers(ctx context.Context, in *ReplaceUsersRequest, opts ...grpc.CallOption) (*StatusResponse, error)
 	// Finish ends the migration, and the cluster accepts writes.
 	Finish(ctx context.Context, in *FinishRequest, opts ...grpc.CallOption) (*FinishResponse, error)
 	// Abort cancels a migration. The mirrored data stays.
@@ -96,6 +100,16 @@ func (c *migrationClient) Mirror(ctx context.Context, opts ...grpc.CallOption) (
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Migration_MirrorClient = grpc.BidiStreamingClient[MirrorRequest, MirrorResponse]
+
+func (c *migrationClient) ReplaceUsers(ctx context.Context, in *ReplaceUsersRequest, opts ...grpc.CallOption) (*StatusResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StatusResponse)
+	err := c.cc.Invoke(ctx, Migration_ReplaceUsers_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
 
 func (c *migrationClient) Finish(ctx context.Context, in *FinishRequest, opts ...grpc.CallOption) (*FinishResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
@@ -161,6 +175,9 @@ type MigrationServer interface {
 	// Mirror applies the source's changes. Each request is answered before the next is
 	// read.
 	Mirror(grpc.BidiStreamingServer[MirrorRequest, MirrorResponse]) error
+	// ReplaceUsers makes the users and roles those of the source. The answer has only
+	// header and users.
+	ReplaceUsers(context.Context, *ReplaceUsersRequest) (*StatusResponse, error)
 	// Finish ends the migration, and the cluster accepts writes.
 	Finish(context.Context, *FinishRequest) (*FinishResponse, error)
 	// Abort cancels a migration. The mirrored data stays.
@@ -190,6 +207,9 @@ func (UnimplementedMigrationServer) Status(context.Context, *StatusRequest) (*St
 }
 func (UnimplementedMigrationServer) Mirror(grpc.BidiStreamingServer[MirrorRequest, MirrorResponse]) error {
 	return status.Error(codes.Unimplemented, "method Mirror not implemented")
+}
+func (UnimplementedMigrationServer) ReplaceUsers(context.Context, *ReplaceUsersRequest) (*StatusResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReplaceUsers not implemented")
 }
 func (UnimplementedMigrationServer) Finish(context.Context, *FinishRequest) (*FinishResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Finish not implemented")
@@ -269,6 +289,24 @@ func _Migration_Mirror_Handler(srv interface{}, stream grpc.ServerStream) error 
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Migration_MirrorServer = grpc.BidiStreamingServer[MirrorRequest, MirrorResponse]
+
+func _Migration_ReplaceUsers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReplaceUsersRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MigrationServer).ReplaceUsers(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Migration_ReplaceUsers_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MigrationServer).ReplaceUsers(ctx, req.(*ReplaceUsersRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
 
 func _Migration_Finish_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(FinishRequest)
@@ -376,6 +414,10 @@ var Migration_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _Migration_Status_Handler,
 		},
 		{
+			MethodName: "ReplaceUsers",
+			Handler:    _Migration_ReplaceUsers_Handler,
+		},
+		{
 			MethodName: "Finish",
 			Handler:    _Migration_Finish_Handler,
 		},
@@ -411,6 +453,7 @@ const (
 	Standby_Status_FullMethodName  = "/pebbledash.migration.Standby/Status"
 	Standby_Compare_FullMethodName = "/pebbledash.migration.Standby/Compare"
 	Standby_Promote_FullMethodName = "/pebbledash.migration.Standby/Promote"
+	Standby_Reset_FullMethodName   = "/pebbledash.migration.Standby/Reset"
 )
 
 // StandbyClient is the client API for Standby service.
@@ -424,9 +467,12 @@ type StandbyClient interface {
 	Status(ctx context.Context, in *StandbyStatusRequest, opts ...grpc.CallOption) (*StandbyStatus, error)
 	// Compare compares the hashes of the mirror and its source.
 	Compare(ctx context.Context, in *CompareRequest, opts ...grpc.CallOption) (*Comparison, error)
-	// Promote makes the mirror a store of its own. It fails while the source answers. The
-	// member restarts after its answer, and Status then reports PROMOTED.
+	// Promote makes the mirror a store of its own. It fails while the source may be
+	// running. The member restarts after its answer, and Status then reports PROMOTED.
 	Promote(ctx context.Context, in *PromoteRequest, opts ...grpc.CallOption) (*StandbyStatus, error)
+	// Reset makes a mirror that cannot go on set its copy aside, and begin a new one. The
+	// member restarts after its answer. Its last earlier copy is the one that will be made.
+	Reset(ctx context.Context, in *ResetRequest, opts ...grpc.CallOption) (*StandbyStatus, error)
 }
 
 type standbyClient struct {
@@ -467,6 +513,16 @@ func (c *standbyClient) Promote(ctx context.Context, in *PromoteRequest, opts ..
 	return out, nil
 }
 
+func (c *standbyClient) Reset(ctx context.Context, in *ResetRequest, opts ...grpc.CallOption) (*StandbyStatus, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StandbyStatus)
+	err := c.cc.Invoke(ctx, Standby_Reset_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // StandbyServer is the server API for Standby service.
 // All implementations must embed UnimplementedStandbyServer
 // for forward compatibility.
@@ -478,9 +534,12 @@ type StandbyServer interface {
 	Status(context.Context, *StandbyStatusRequest) (*StandbyStatus, error)
 	// Compare compares the hashes of the mirror and its source.
 	Compare(context.Context, *CompareRequest) (*Comparison, error)
-	// Promote makes the mirror a store of its own. It fails while the source answers. The
-	// member restarts after its answer, and Status then reports PROMOTED.
+	// Promote makes the mirror a store of its own. It fails while the source may be
+	// running. The member restarts after its answer, and Status then reports PROMOTED.
 	Promote(context.Context, *PromoteRequest) (*StandbyStatus, error)
+	// Reset makes a mirror that cannot go on set its copy aside, and begin a new one. The
+	// member restarts after its answer. Its last earlier copy is the one that will be made.
+	Reset(context.Context, *ResetRequest) (*StandbyStatus, error)
 	mustEmbedUnimplementedStandbyServer()
 }
 
@@ -499,6 +558,9 @@ func (UnimplementedStandbyServer) Compare(context.Context, *CompareRequest) (*Co
 }
 func (UnimplementedStandbyServer) Promote(context.Context, *PromoteRequest) (*StandbyStatus, error) {
 	return nil, status.Error(codes.Unimplemented, "method Promote not implemented")
+}
+func (UnimplementedStandbyServer) Reset(context.Context, *ResetRequest) (*StandbyStatus, error) {
+	return nil, status.Error(codes.Unimplemented, "method Reset not implemented")
 }
 func (UnimplementedStandbyServer) mustEmbedUnimplementedStandbyServer() {}
 func (UnimplementedStandbyServer) testEmbeddedByValue()                 {}
@@ -575,6 +637,24 @@ func _Standby_Promote_Handler(srv interface{}, ctx context.Context, dec func(int
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Standby_Reset_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ResetRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(StandbyServer).Reset(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Standby_Reset_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(StandbyServer).Reset(ctx, req.(*ResetRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Standby_ServiceDesc is the grpc.ServiceDesc for Standby service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -593,6 +673,10 @@ var Standby_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Promote",
 			Handler:    _Standby_Promote_Handler,
+		},
+		{
+			MethodName: "Reset",
+			Handler:    _Standby_Reset_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

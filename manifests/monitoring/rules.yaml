@@ -275,6 +275,21 @@ groups:
           summary: "The mirror {{ $labels.instance }} is {{ $value | humanizeDuration }} behind its source."
           runbook: docs/alerts.md#a-mirror
           description: '"pebbledash mirror status" says why. Changes that the source compacts meanwhile become a gap.'
+      - alert: PebbledashMirrorStopped
+        expr: pebbledash_mirror_stopped{job="pebbledash"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The source of the mirror {{ $labels.instance }} was emptied, restored or replaced."
+          runbook: docs/alerts.md#a-mirror
+          description: The mirror keeps its copy, and no longer follows. Promote it, or reset it.
+      - alert: PebbledashMirrorSourceReturned
+        expr: pebbledash_mirror_source_returned{job="pebbledash"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The source of the promoted mirror {{ $labels.instance }} is running again."
+          runbook: docs/alerts.md#a-mirror
+          description: Two stores take writes. Stop the old one for good.
       - alert: PebbledashMirrorGap
         expr: pebbledash_mirror_last_gap_timestamp_seconds{job="pebbledash"} > time() - 3600
         labels: {severity: warning}
@@ -292,9 +307,9 @@ groups:
         expr: pebbledash_mirror_earlier_copies{job="pebbledash"} > 0
         labels: {severity: warning}
         annotations:
-          summary: "The source of the mirror {{ $labels.instance }} was emptied, restored or replaced."
+          summary: "The mirror {{ $labels.instance }} keeps a copy from before a reset or damage."
           runbook: docs/alerts.md#a-mirror
-          description: The copy from before that is in earlier/ in the data directory. It stays until you remove it.
+          description: The copy is in earlier/ in the data directory, and holds Secrets. It stays until you remove it.
 
   # For "pebbledash backup follow", with the label job="pebbledash-backup". One healthy follower is enough.
   - name: pebbledash.backup

@@ -60,6 +60,8 @@ const healthySeries = `load 1m
 	pebbledash_backup_failures_total{job="pebbledash-backup",instance="f1",task="segment"} 0+1x60
 	pebbledash_mirror_lag_seconds{job="pebbledash",instance="m1"} 0.5+0x60
 	pebbledash_mirror_last_gap_timestamp_seconds{job="pebbledash",instance="m1"} 0+0x60
+	pebbledash_mirror_stopped{job="pebbledash",instance="m1"} 0+0x60
+	pebbledash_mirror_source_returned{job="pebbledash",instance="m1"} 0+0x60
 	pebbledash_mirror_comparison_differs{job="pebbledash",instance="m1"} 0+0x60
 	pebbledash_mirror_earlier_copies{job="pebbledash",instance="m1"} 0+0x60
 `
@@ -106,6 +108,8 @@ var faultySeries = map[string]string{
 	"PebbledashControlPlaneQuotaReached":       `pebbledash_controlplanes_refused_total{job="pebbledash",instance="m1",prefix="/a"} 0+1x60`,
 
 	"PebbledashMirrorLags":             `pebbledash_mirror_lag_seconds{job="pebbledash",instance="m2"} 0+60x60`,
+	"PebbledashMirrorStopped":          `pebbledash_mirror_stopped{job="pebbledash",instance="m2"} 1+0x60`,
+	"PebbledashMirrorSourceReturned":   `pebbledash_mirror_source_returned{job="pebbledash",instance="m2"} 1+0x60`,
 	"PebbledashMirrorGap":              `pebbledash_mirror_last_gap_timestamp_seconds{job="pebbledash",instance="m2"} _x50 3000+0x10`,
 	"PebbledashMirrorDiffers":          `pebbledash_mirror_comparison_differs{job="pebbledash",instance="m2"} 1+0x60`,
 	"PebbledashMirrorHasEarlierCopies": `pebbledash_mirror_earlier_copies{job="pebbledash",instance="m2"} 1+0x60`,

@@ -74,6 +74,7 @@ func (st *State) ChangePassword(name string, hash []byte) ([]Write, error) {
 	}
 	u := *old
 	u.Password = nil
+	u.IsUnconfirmed = false
 	u.PasswordRevision = st.revision + 1
 	if !u.NoPassword {
 		u.Password = hash

@@ -104,6 +104,8 @@ func (st *State) Credentials(name string) ([]byte, error) {
 	switch {
 	case err != nil:
 		return nil, ErrAuthFailed
+	case u.IsUnconfirmed:
+		return nil, ErrUnconfirmed
 	case u.NoPassword:
 		return nil, ErrNoPasswordUser
 	}

@@ -16,6 +16,7 @@
 //	permission.go     Permission, and sets of key ranges
 //	grants.go         the dates of grants, which limit how far back a user may read
 //	etcd.go           conversion to and from the buckets of etcd's snapshot files
+//	copy.go           what the destination of a migration does not know of its source's users
 //	token.go          the Tokens interface, and the choice of an implementation by --auth-token
 //	simple_tokens.go  --auth-token=simple: format, signing and verification
 //	jwt_reload.go     replacing those keys when their files change
@@ -49,6 +50,7 @@
 //	a request without a user             ErrUserEmpty
 //	a failed permission check            ErrAuthOldRevision, ErrPermissionDenied
 //	CheckAdmin for a deleted user        ErrUserNotFound
+//	a copy that is out of date           ErrOutdated, ErrUnconfirmed
 //
 // State and all implementations of Tokens are safe for concurrent use.
 package auth

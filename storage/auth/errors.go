@@ -24,6 +24,9 @@ var (
 	ErrInvalidAuthToken     = errors.New("auth: invalid auth token")
 	ErrInvalidAuthMgmt      = errors.New("auth: this change to users or roles is not allowed")
 	ErrVerifyOnly           = errors.New("auth: token signing attempted with verify-only key")
+	ErrUnconfirmed          = errors.New("pebbledash: this password may have changed at the source of this copy; it is refused until it has been copied again")
+	ErrOutdated             = errors.New("pebbledash: this copy admits nobody, because it cannot copy its source's current users; " +
+		`see "pebbledash mirror status", or run "pebbledash migrate" again`)
 )
 
 // Errors in the configuration of tokens. Requests never return them.

@@ -51,21 +51,13 @@ func (st *State) grantDates() grantDates {
 // Buckets returns the state in etcd's format, by bucket and key. It omits the signing secret, so
 // that a snapshot cannot be used to forge tokens.
 func (st *State) Buckets() (map[string]map[string][]byte, error) {
-	enabled := byte(0)
-	if st.enabled {
-		enabled = 1
-	}
-	users := map[string][]byte{}
-	roles := map[string][]byte{}
+	var users []*authpb.User
+	var roles []*authpb.Role
 	for name, u := range st.users {
-		data, err := proto.Marshal(&authpb.User{
+		users = append(users, &authpb.User{
 			Name: []byte(name), Password: u.Password, Roles: u.Roles,
 			Options: &authpb.UserAddOptions{NoPassword: u.NoPassword},
 		})
-		if err != nil {
-			return nil, fmt.Errorf("auth: cannot encode user %q in etcd's format: %w", name, err)
-		}
-		users[name] = data
 	}
 	for name, r := range st.roles {
 		role := &authpb.Role{Name: []byte(name)}
@@ -74,17 +66,35 @@ func (st *State) Buckets() (map[string]map[string][]byte, error) {
 				PermType: authpb.Permission_Type(p.Type), Key: p.Key, RangeEnd: p.End,
 			})
 		}
-		data, err := proto.Marshal(role)
-		if err != nil {
-			return nil, fmt.Errorf("auth: cannot encode role %q: %w", name, err)
+		roles = append(roles, role)
+	}
+	buckets, err := ToBuckets(st.enabled, st.revision, users, roles)
+	if dates := st.grantDates(); err == nil && len(dates.Users)+len(dates.Roles) > 0 {
+		buckets[bucketAuth][rowDates] = row(rowDates, dates).Value
+	}
+	return buckets, err
+}
+
+// ToBuckets returns users and roles in etcd's format, by bucket and key.
+func ToBuckets(isEnabled bool, revision uint64, users []*authpb.User, roles []*authpb.Role) (_ map[string]map[string][]byte, err error) {
+	enabled := byte(0)
+	if isEnabled {
+		enabled = 1
+	}
+	buckets := map[string]map[string][]byte{
+		bucketAuth: {rowEnabled: {enabled}, rowRevision: binary.BigEndian.AppendUint64(nil, revision)}, bucketUsers: {}, bucketRoles: {},
+	}
+	for _, u := range users {
+		if buckets[bucketUsers][string(u.Name)], err = proto.Marshal(u); err != nil {
+			return nil, fmt.Errorf("auth: cannot encode user %q in etcd's format: %w", u.Name, err)
 		}
-		roles[name] = data
 	}
-	settings := map[string][]byte{rowEnabled: {enabled}, rowRevision: binary.BigEndian.AppendUint64(nil, st.revision)}
-	if dates := st.grantDates(); len(dates.Users)+len(dates.Roles) > 0 {
-		settings[rowDates] = row(rowDates, dates).Value
+	for _, r := range roles {
+		if buckets[bucketRoles][string(r.Name)], err = proto.Marshal(r); err != nil {
+			return nil, fmt.Errorf("auth: cannot encode role %q: %w", r.Name, err)
+		}
 	}
-	return map[string]map[string][]byte{bucketAuth: settings, bucketUsers: users, bucketRoles: roles}, nil
+	return buckets, nil
 }
 
 // FromBuckets converts the auth data in etcd's bbolt buckets to rows of our auth table, in a fixed order. It returns no

@@ -38,6 +38,8 @@ const firstRevision = 1
 type metaRow struct {
 	Enabled  bool   `json:"enabled"`
 	Revision uint64 `json:"revision"`
+	// IsOutdated is set only during a migration; see [State.IsOutdated].
+	IsOutdated bool `json:"outdated,omitempty"`
 }
 
 // User is the stored form of a user.
@@ -47,6 +49,8 @@ type User struct {
 	Password []byte `json:"password,omitempty"`
 	// NoPassword is set if the user can authenticate only by certificate.
 	NoPassword bool `json:"no_password,omitempty"`
+	// IsUnconfirmed is set if the password may have changed at the source of a migration. It is then refused.
+	IsUnconfirmed bool `json:"unconfirmed,omitempty"`
 	// Roles holds the names of the user's roles, sorted.
 	Roles []string `json:"roles,omitempty"`
 	// RolesSince has, by role, the store's revision at which the user got the role; see [State.DateGrants].
@@ -83,7 +87,8 @@ type State struct {
 	users    map[string]*account
 	roles    map[string]*Role
 	// deniesAll is set only by DenyAll.
-	deniesAll bool
+	deniesAll  bool
+	isOutdated bool
 }
 
 // account is a user with the merged permissions of all its roles.
@@ -108,6 +113,7 @@ func Load(version int64, rows map[string][]byte) (*State, error) {
 			err = json.Unmarshal(value, &m)
 			st.enabled = m.Enabled
 			st.revision = m.Revision
+			st.isOutdated = m.IsOutdated
 		case key == secretKey:
 			st.secret = string(value)
 		case isUser:

@@ -1,6 +1,7 @@
 package app
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/gateway/migrate"
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
@@ -17,10 +19,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-func openMirror(cfg migrate.MirrorConfig, clk clock.Clock, logger *slog.Logger) (*migrate.Mirror, error) {
+func openMirror(ctx context.Context, cfg migrate.MirrorConfig, clk clock.Clock, logger *slog.Logger) (*migrate.Mirror, error) {
 	cfg.Clock = clk
 	cfg.Logger = logger
-	return migrate.OpenMirror(cfg)
+	mirror, err := migrate.OpenMirror(ctx, cfg)
+	if errors.Is(err, migrate.ErrTwoClusters) {
+		err = subcommand.ConfigError{Err: err}
+	}
+	return mirror, err
 }
 
 // gatewayMirror returns [gateway.Config.Mirror].
@@ -92,7 +98,7 @@ func (s *memberServer) startMirror() (<-chan error, error) {
 
 // mirrorBanner returns the console's notice that the member is a mirror.
 func (s *memberServer) mirrorBanner() checkup.Finding {
-	if s.env.mirror == nil || s.env.mirror.IsPromoted() {
+	if s.env.mirror == nil {
 		return checkup.Finding{}
 	}
 	st := s.env.mirror.Summary()
@@ -102,22 +108,31 @@ func (s *memberServer) mirrorBanner() checkup.Finding {
 	}
 	f := checkup.Finding{Level: checkup.Warn, Summary: "This is a read-only mirror of " + source + "."}
 	f.Advice = fmt.Sprintf("It is %s behind, at revision %d (%s).", cli.FormatLag(st), st.Revision, migrate.StateName(st.State))
-	switch st.State {
-	case migrationpb.StandbyStatus_IN_STEP:
-		f.Level = checkup.Good
-	case migrationpb.StandbyStatus_ENDED:
+	switch {
+	case st.SourceReturned:
+		return checkup.Finding{Level: checkup.Bad, Summary: sentence(st.Problem), Advice: st.Advice}
+	case st.State == migrationpb.StandbyStatus_PROMOTED:
+		return checkup.Finding{}
+	case st.State == migrationpb.StandbyStatus_ENDED:
 		f.Summary = "This is an earlier copy of " + source + "."
 		f.Advice = fmt.Sprintf("It ends at revision %d, and follows no source.", st.Revision)
-	default:
+	case st.Problem != "":
+		f.Advice += " " + sentence(st.Problem)
+	case st.State == migrationpb.StandbyStatus_IN_STEP:
+		f.Level = checkup.Good
 	}
 	if c := st.Comparison; c != nil && c.Hash == c.SourceHash {
-		f.Advice += fmt.Sprintf(" Its hash equalled the source's at revision %d, on %s.", c.Revision, formatUTC(c.TimeUnixMs))
+		f.Advice += fmt.Sprintf(" Its hash equalled the source's at revision %d, on %s.", c.Revision, migrate.FormatTime(time.UnixMilli(c.TimeUnixMs)))
 	}
 	return f
 }
 
-func formatUTC(unixMillis int64) string {
-	return time.UnixMilli(unixMillis).UTC().Format("2006-01-02 15:04:05 UTC")
+// sentence makes a sentence of a mirror's problem. The name etcd and a URL keep their case.
+func sentence(problem string) string {
+	if strings.HasPrefix(problem, "etcd") || strings.HasPrefix(problem, "http") {
+		return problem + "."
+	}
+	return strings.ToUpper(problem[:1]) + problem[1:] + "."
 }
 
 // recentGapAge is how long a gap counts as a finding.
@@ -132,11 +147,14 @@ func (s *memberServer) mirrorFindings() (all []checkup.Finding) {
 		all = append(all, checkup.Finding{Level: level, Summary: fmt.Sprintf(format, args...), Advice: advice, AdminOnly: true})
 	}
 	st := s.env.mirror.Summary()
-	if st.Problem != "" && st.State != migrationpb.StandbyStatus_ENDED {
-		add(checkup.Warn, "It keeps trying.", "The mirror fails: %s.", st.Problem)
+	switch {
+	case st.SourceReturned || st.State == migrationpb.StandbyStatus_STOPPED:
+		add(checkup.Bad, st.Advice, "%s", sentence(st.Problem))
+	case st.Problem != "" && st.State != migrationpb.StandbyStatus_ENDED:
+		add(checkup.Warn, st.Advice, "%s", sentence(st.Problem))
 	}
 	if c := st.Comparison; c.GetHash() != c.GetSourceHash() {
-		add(checkup.Bad, "Compare the source's members (etcdctl endpoint hashkv --cluster). If they agree, start the mirror with a new directory.",
+		add(checkup.Bad, `Compare the source's members (etcdctl endpoint hashkv --cluster). If they agree, run "pebbledash mirror reset".`,
 			"The mirror differs from its source at revision %d.", c.Revision)
 	}
 	if n := len(st.Gaps); n > 0 && s.env.Clock.Since(time.UnixMilli(st.Gaps[n-1].TimeUnixMs)) < recentGapAge {
@@ -145,7 +163,7 @@ func (s *memberServer) mirrorFindings() (all []checkup.Finding) {
 	}
 	if n := len(st.EarlierCopies); n > 0 {
 		add(checkup.Warn, "It holds the history up to then, and Secrets. Delete it when you no longer need it.",
-			"The source was emptied, restored or replaced, or the mirror was damaged. Earlier copies: %d, the last in %s.", n, st.EarlierCopies[n-1])
+			"The mirror was reset, or was damaged. Earlier copies: %d, the last in %s.", n, st.EarlierCopies[n-1])
 	}
 	return all
 }

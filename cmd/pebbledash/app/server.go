@@ -131,7 +131,7 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 
 	var mirror *migrate.Mirror
 	if cfg.Mirror != nil {
-		if mirror, err = openMirror(*cfg.Mirror, r.clock, logger); err != nil {
+		if mirror, err = openMirror(ctx, *cfg.Mirror, r.clock, logger); err != nil {
 			return err
 		}
 		defer func() { err = errors.Join(err, mirror.Close()) }()

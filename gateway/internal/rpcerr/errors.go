@@ -91,6 +91,8 @@ var translations = [...]translation{
 	{auth.ErrRoleNotGranted, rpctypes.ErrGRPCRoleNotGranted},
 	{auth.ErrPermissionNotGranted, rpctypes.ErrGRPCPermissionNotGranted},
 	{auth.ErrInvalidAuthMgmt, rpctypes.ErrGRPCInvalidAuthMgmt},
+	{auth.ErrUnconfirmed, status.Error(codes.Unavailable, auth.ErrUnconfirmed.Error())},
+	{auth.ErrOutdated, status.Error(codes.FailedPrecondition, auth.ErrOutdated.Error())},
 	// etcd has no gRPC code for the next two errors.
 	{auth.ErrNoPasswordUser, status.Error(codes.Unknown, auth.ErrNoPasswordUser.Error())},
 	{auth.ErrVerifyOnly, status.Error(codes.Unknown, auth.ErrVerifyOnly.Error())},

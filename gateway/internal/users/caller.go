@@ -112,7 +112,7 @@ func (c Caller) Refreshed() (Caller, error) {
 	st := c.authority.Current()
 	// Identify the caller again if authentication was off, because the credentials were ignored then. Do the same if
 	// the user's tokens have ended, because the credentials may be one of them.
-	if u, err := st.User(c.User()); !c.State.Enabled() || (err == nil && u.PasswordRevision > c.State.Revision()) {
+	if u, err := st.User(c.User()); !c.State.Enabled() || st.IsOutdated() || (err == nil && u.PasswordRevision > c.State.Revision()) {
 		return c.authority.identify(c.callCtx, st)
 	}
 	c.State = st
@@ -136,6 +136,9 @@ func mayBeNewer(current, old *auth.State) bool {
 
 func (a *Authority) identify(ctx context.Context, st *auth.State) (Caller, error) {
 	by := Caller{State: st, authority: a, callCtx: ctx}
+	if st.IsOutdated() && !IsOwner(ctx) && ctx.Value(despiteOutdated{}) == nil {
+		return by, auth.ErrOutdated
+	}
 	if !st.Enabled() {
 		return by, nil
 	}
@@ -151,12 +154,32 @@ func (a *Authority) identify(ctx context.Context, st *auth.State) (Caller, error
 		}
 		return by, st.CheckToken(by.Identity)
 	}
-	if name, ok := a.commonName(ctx); ok {
-		by.Identity = auth.Identity{User: name, Revision: st.Revision()}
-	} else if IsOwner(ctx) {
-		by.Identity = auth.Identity{User: auth.Root, Revision: st.Revision()}
-	}
+	by.Identity = a.connectionIdentity(ctx, st)
 	return by, nil
+}
+
+// connectionIdentity returns the identity of a caller that sends no token.
+func (a *Authority) connectionIdentity(ctx context.Context, st *auth.State) auth.Identity {
+	if name, ok := a.commonName(ctx); ok {
+		return auth.Identity{User: name, Revision: st.Revision()}
+	}
+	if IsOwner(ctx) {
+		return auth.Identity{User: auth.Root, Revision: st.Revision()}
+	}
+	return auth.Identity{}
+}
+
+// WouldBeAdminWithoutToken reports whether the caller's connection makes it an administrator among the given users.
+func (a *Authority) WouldBeAdminWithoutToken(ctx context.Context, st *auth.State) bool {
+	return st.CheckAdmin(a.connectionIdentity(ctx, st)) == nil
+}
+
+type despiteOutdated struct{}
+
+// DespiteOutdated returns a context whose caller is identified even by users that are out of date ([auth.ErrOutdated]). It
+// is for the calls that show or end that state. They must return no keys.
+func DespiteOutdated(ctx context.Context) context.Context {
+	return context.WithValue(ctx, despiteOutdated{}, true)
 }
 
 // Owner is the credentials.AuthInfo of a connection that the server's own process has opened in memory. Its user is root.

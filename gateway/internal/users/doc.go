@@ -28,6 +28,7 @@
 //     [Caller.Recheck]. Requests that need a login but no permission, such as Status and MemberList, keep working.
 //  4. While authentication is off, a check allocates nothing and reads no metadata.
 //  5. Every read of old versions is limited by [Caller.ReadableSince].
+//  6. While the users are a copy that is known to be out of date, no caller is identified, except [DespiteOutdated].
 //
 // All methods may be called concurrently.
 package users

@@ -115,7 +115,7 @@ func TestAdmitsOnlyItsOwnCertificate(t *testing.T) {
 // promoteByCommand promotes a mirror whose source is gone, and returns the command's output.
 func (m *mirror) promoteByCommand() string {
 	m.t.Helper()
-	return m.run("mirror", "promote", "--yes")
+	return m.run("mirror", "promote", "--yes", "--source-lost")
 }
 
 func TestAdmitsWhomItsFlagsName(t *testing.T) {

@@ -4,10 +4,17 @@
 // "make mirrors" runs many seeds. A seed repeats the incidents, but not their timing. Every sequence checks:
 //
 //  1. Whenever the mirror says that it is in step, its keys are those that the source had at that revision.
-//  2. After each incident the mirror gets in step by itself. Its leases and users become the source's.
-//  3. Each call that the source has counted is a read, or was made by the test.
-//  4. A missed compaction is reported as a gap. The history from before a restore stays readable.
-//  5. After a promotion no revision is given again, no watch resumes, and the mirror never follows again.
+//  2. After each incident the mirror gets in step by itself, and after a restore by one command. Its leases and users
+//     become the source's.
+//  3. Each call that the source has counted is a read, or was made by the test. No watch catches up from far behind, and no
+//     download holds up a defragmentation.
+//  4. A missed compaction is reported as a gap, and a missed time is refused.
+//  5. The mirror keeps its copy while its source is restored, or another store answers. An earlier copy stays readable.
+//  6. A right ends without a snapshot, and does not reach back. A refused mirror admits nobody. A purge lasts.
+//  7. Silence permits no promotion. After one, no revision is given again, no watch resumes, the mirror never follows again,
+//     and it reports the source's return.
+//
+// The flag -incident runs one kind of incident. PEBBLEDASH_OLDER_ETCD names a folder with another etcd and etcdutl.
 //
 // The other tests are about what no sequence draws.
 //
@@ -21,6 +28,9 @@
 //	sequence_test.go   TestSequences: what is drawn, and what is checked
 //	writes_test.go     random writes, and the record of the source's keys at each revision
 //	incidents_test.go  kills, cuts, gaps, renewals and replaced members
+//	harm_test.go       long absences, defragmentations and alarms
+//	rights_test.go     changing users and passwords, also during a migration
+//	address_test.go    addresses that lead to the mirror, or to a second cluster
 //	restore_test.go    restored and emptied sources
 //	promote_test.go    promotions and planned moves
 //	guards_test.go     what a mirror refuses, and who can read it

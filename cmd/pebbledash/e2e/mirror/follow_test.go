@@ -75,8 +75,8 @@ func TestLogsErrorOnce(t *testing.T) {
 	}
 }
 
-// An idle source was once restored with --bump-revision, so its hashes differ from the mirror's. The mirror needs a hash
-// or a snapshot to resume near a compaction, and one of its URLs is dead.
+// An idle source was once restored with --bump-revision, so its hashes differ from the mirror's. The mirror resumes
+// near a compaction, and one of its URLs is dead.
 func TestResumesNearCompaction(t *testing.T) {
 	begin(t)
 	s := startSource(t, sourceConfig{})
@@ -176,7 +176,7 @@ func TestReadingCommands(t *testing.T) {
 	checkRestored(t, s, server.Config{Binary: target.Path, DataDir: restored})
 
 	restored = filepath.Join(t.TempDir(), "data")
-	run(t, server.Peer(t, "etcdutl").Path, "snapshot", "restore", saveSnapshot(t, m.client), "--data-dir="+restored)
+	run(t, etcdProgram(t, "etcdutl"), "snapshot", "restore", saveSnapshot(t, m.client), "--data-dir="+restored)
 	checkRestored(t, s, server.Config{Binary: s.program, DataDir: restored})
 }
 

@@ -240,9 +240,8 @@ func TestCopiesNoKeyWithoutUsers(t *testing.T) {
 	m.start()
 	st := m.awaitStatus("a problem", func(st status) bool { return st.Problem != "" && st.State == waiting })
 	require.Contains(t, st.Problem, "role root")
-	keys, err := readKeys(t.Context(), m.client, 0)
-	require.NoError(t, err)
-	require.NotContains(t, keys, secretKey)
+	require.ErrorContains(t, errorOf(readKeys(t.Context(), m.client, 0)), outdated)
+	require.Less(t, st.Revision, s.revision())
 }
 
 // A plain member on a mirror's directory must not become a second store beside the source.

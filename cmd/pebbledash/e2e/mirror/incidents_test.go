@@ -20,6 +20,44 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
+// A kind is a kind of incident.
+type kind struct {
+	name string
+	// fits reports whether the incident can happen to the source. If it is nil, it always can.
+	fits func(sourceConfig) bool
+	// isRare is set for the kinds that check a mirror which has recovered, and that few draws would miss.
+	isRare bool
+}
+
+func hasThreeMembers(s sourceConfig) bool { return s.hasThreeMembers }
+
+var kinds = []kind{
+	{name: "defragmentation", isRare: true},
+	{name: "long absence", isRare: true},
+	{name: "failover", isRare: true},
+	{name: "timed absence", isRare: true},
+	{name: "second cluster", isRare: true},
+	{name: "rights", isRare: true, fits: func(s sourceConfig) bool { return s.hasAuth }},
+	{name: "alarm", isRare: true},
+	{name: "restored users", isRare: true, fits: func(s sourceConfig) bool { return !s.isPebbledash }},
+	{name: "own password", isRare: true, fits: func(s sourceConfig) bool { return s.hasAuth && !s.hasTLS }},
+	{name: "purge", isRare: true},
+	{name: "regranted lease", isRare: true},
+	{name: "splice", isRare: true, fits: func(s sourceConfig) bool { return s.hasProxy }},
+	{name: "gap"},
+	{name: "restore"},
+	{name: "absence"},
+	{name: "kill source"},
+	{name: "renew mirror"},
+	{name: "renew source", fits: func(s sourceConfig) bool { return s.hasTLS }},
+	{name: "kill member", fits: hasThreeMembers},
+	{name: "replace member", fits: hasThreeMembers},
+}
+
+func kindNamed(name string) kind {
+	return kinds[slices.IndexFunc(kinds, func(k kind) bool { return k.name == name })]
+}
+
 func (p *play) suffer(in incident) {
 	s := p.source
 	// check needs a mirror that has recovered, so a hasty incident has none.
@@ -29,10 +67,34 @@ func (p *play) suffer(in incident) {
 		end := p.beginAbsence(in.absence)
 		p.write(10)
 		end()
+	case "long absence":
+		p.missManyRevisions(in)
+	case "timed absence":
+		p.askByTime(in)
 	case "gap":
 		check = p.missCompaction(in)
 	case "restore":
 		check = p.restore(in)
+	case "splice":
+		check = p.splice()
+	case "restored users":
+		p.restoreUsers()
+	case "rights":
+		p.changeRights()
+	case "own password":
+		p.changeOwnPassword()
+	case "regranted lease":
+		p.regrantLease()
+	case "purge":
+		p.purge()
+	case "defragmentation":
+		p.defragment()
+	case "alarm":
+		p.raiseAlarm()
+	case "failover":
+		p.failOver()
+	case "second cluster":
+		p.meetSecondCluster()
 	case "kill source":
 		s.kill(s.members...)
 		s.start(s.members...)
@@ -62,6 +124,45 @@ func (p *play) suffer(in incident) {
 		p.mirror.start()
 	}
 	check()
+}
+
+// askByTime checks that the history has the right version for a time that the mirror has seen, and none for one that it has
+// missed.
+func (p *play) askByTime(in incident) {
+	s := p.source
+	m := p.mirror
+	s.put(settingsKey, configMap("settings", "seen"))
+	p.record()
+	seen := m.seenMoment(s)
+	end := p.beginAbsence(in.absence)
+	s.put(settingsKey, configMap("settings", "missed"))
+	missed := nextMillisecond()
+	// A time is only as exact as the polls of the source.
+	<-clock.Real{}.After(3 * time.Second)
+	s.put(settingsKey, configMap("settings", "later"))
+	end()
+	p.awaitKeys()
+	m.requireSettings(seen, "seen")
+	out, err := m.try("history", "manifests", "-n", "shop", "--at="+timeText(missed))
+	require.Error(p.t, err, "the mirror answers for a time that it has missed: %s", out)
+	require.Contains(p.t, out, unseenAnswer)
+}
+
+// purge checks that a value which was purged at the mirror stays away.
+func (p *play) purge() {
+	s := p.source
+	leaked := s.leak()
+	s.put(settingsKey, configMap("settings", "rotated"))
+	hasEarlierCopies := len(p.awaitKeys().EarlierCopies) > 0
+	require.Contains(p.t, p.mirror.versions(), leaked)
+	out, err := p.mirror.try("history", "purge", settingsKey, "--yes")
+	require.Equal(p.t, hasEarlierCopies, err != nil, out)
+	require.Equal(p.t, hasEarlierCopies, strings.Contains(out, "is an earlier copy"), out)
+	p.mirror.kill()
+	p.write(3)
+	p.mirror.start()
+	p.awaitKeys()
+	require.NotContains(p.t, p.mirror.versions(), leaked)
 }
 
 // pause lets a random time pass, so that the next kill meets the mirror at any step of its work.
@@ -136,6 +237,7 @@ func (p *play) replaceMember(old *server.Server) {
 	s.members.SetInitialCluster()
 	fresh.AddArgs("--initial-cluster-state=existing")
 	s.start(fresh)
+	p.hasNewMembers = true
 }
 
 // renewMirror replaces the certificate with which the mirror serves, and waits until it is in use.

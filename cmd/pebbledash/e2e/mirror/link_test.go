@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"cmp"
 	"net"
 	"strings"
 	"sync"
@@ -23,6 +24,8 @@ type link struct {
 	// mu guards the fields below.
 	mu    sync.Mutex
 	isCut bool
+	// diversion, if set, is the address to which the link leads in place of its own.
+	diversion string
 	// open holds the connections that a cut affects.
 	open []*connection
 }
@@ -63,7 +66,7 @@ func (l *link) connect(client net.Conn, address string) {
 		_ = client.Close()
 		return
 	}
-	member, err := net.Dial("tcp", address)
+	member, err := net.Dial("tcp", cmp.Or(l.diversion, address))
 	if err != nil {
 		_ = client.Close()
 		return
@@ -109,5 +112,14 @@ func (l *link) cut(isSilent bool) {
 func (l *link) heal() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.isCut = false
+}
+
+// divert ends the open connections, and leads new ones to the URL. With "" they go to the member again.
+func (l *link) divert(url string) {
+	l.cut(false)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	_, l.diversion, _ = strings.Cut(url, "://")
 	l.isCut = false
 }

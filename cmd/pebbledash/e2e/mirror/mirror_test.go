@@ -30,6 +30,7 @@ import (
 // A mirror is the command line of "pebbledash mirror", and its process.
 type mirror struct {
 	t                                          *testing.T
+	program                                    string
 	dir, logPath                               string
 	clientURL, peerURL, metricsURL, consoleURL string
 	// args has the flags other than the directory and the URLs. env has further variables.
@@ -47,7 +48,7 @@ type mirror struct {
 func newMirror(t *testing.T, a *certs.Authority, args ...string) *mirror {
 	t.Helper()
 	scheme := "http"
-	m := &mirror{t: t, dir: filepath.Join(t.TempDir(), "mirror"), args: slices.Clone(args)}
+	m := &mirror{t: t, program: target.Path, dir: filepath.Join(t.TempDir(), "mirror"), args: slices.Clone(args)}
 	if a != nil {
 		scheme = "https"
 		var err error
@@ -92,7 +93,7 @@ func (m *mirror) commandLine() []string {
 
 // start does not wait until the mirror serves.
 func (m *mirror) start() {
-	words := slices.Concat(m.launcher, []string{target.Path}, m.commandLine())
+	words := slices.Concat(m.launcher, []string{m.program}, m.commandLine())
 	cmd := exec.Command(words[0], words[1:]...)
 	cmd.Env = append(os.Environ(), m.env...)
 	var err error
@@ -124,7 +125,9 @@ func (m *mirror) logIn() {
 		return errorOf(m.client.Authenticate(ctx, "root", password))
 	})
 	m.client = etcdclient.New(m.t, clientv3.Config{Username: "root", Password: password}, m.clientURL)
-	m.clientFlags = append(m.clientFlags, "--user=root:"+password)
+	if flag := "--user=root:" + password; !slices.Contains(m.clientFlags, flag) {
+		m.clientFlags = append(m.clientFlags, flag)
+	}
 }
 
 // try runs a command of the program against the mirror.
@@ -146,6 +149,7 @@ const (
 	inStep   = migrationpb.StandbyStatus_IN_STEP
 	differs  = migrationpb.StandbyStatus_DIFFERS
 	ended    = migrationpb.StandbyStatus_ENDED
+	stopped  = migrationpb.StandbyStatus_STOPPED
 	promoted = migrationpb.StandbyStatus_PROMOTED
 )
 
@@ -192,9 +196,23 @@ func (m *mirror) awaitCompacted(revision int64) {
 	})
 }
 
-// metric returns the value of a metric without labels.
+// reset waits until the mirror has stopped, and begins a new copy. It returns the directory of the earlier one.
+func (m *mirror) reset() string {
+	m.t.Helper()
+	before := m.awaitState(stopped)
+	m.run("mirror", "reset", "--yes")
+	copies := m.awaitStatus("an earlier copy", func(st status) bool { return len(st.EarlierCopies) > len(before.EarlierCopies) }).EarlierCopies
+	require.ElementsMatch(m.t, before.EarlierCopies, copies[:len(copies)-1])
+	return copies[len(copies)-1]
+}
+
 func (m *mirror) metric(ctx context.Context, name string) (float64, error) {
-	page, err := server.Fetch(ctx, nil, m.metricsURL+"/metrics")
+	return readMetric(ctx, nil, m.metricsURL, name)
+}
+
+// readMetric returns the value of a metric without labels.
+func readMetric(ctx context.Context, config *tls.Config, url, name string) (float64, error) {
+	page, err := server.Fetch(ctx, config, url+"/metrics")
 	if err != nil {
 		return 0, err
 	}

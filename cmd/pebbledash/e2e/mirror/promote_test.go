@@ -33,15 +33,17 @@ func (p *play) promote() {
 	watch := m.client.Watch(ctx, "\x00", clientv3.WithFromKey(), clientv3.WithRev(mirrored+1), clientv3.WithCreatedNotify())
 	require.True(p.t, (<-watch).Created)
 
-	s.cut(false)
+	s.cut(p.rng.IntN(2) == 0)
 	s.put("lost", "1")
 	p.write(10)
+	_, err = m.try("mirror", "promote", "--yes")
+	require.ErrorContains(p.t, err, "--source-lost", "silence has passed for death")
 	s.kill(s.members...)
 	s.heal()
 	if p.rng.IntN(2) == 0 {
 		p.interruptPromotion()
 	} else {
-		m.run("mirror", "promote", "--yes")
+		m.run("mirror", "promote", "--yes", "--source-lost")
 	}
 
 	got, err := readContents(ctx, m.client)
@@ -58,19 +60,19 @@ func (p *play) promote() {
 		require.ErrorIs(p.t, firstAnswer(watch), rpctypes.ErrCompacted, "a watch from revision %d", revision)
 	}
 
-	connections := s.connections()
 	s.start(s.members...)
 	s.put("lost", "2")
 	m.kill()
 	m.start()
-	m.awaitState(promoted)
+	m.awaitStatus("a word about the source's return", func(st status) bool { return st.State == promoted && st.SourceReturned })
+	m.awaitMetric("pebbledash_mirror_source_returned", func(n float64) bool { return n == 1 })
 	again, err := m.client.Put(ctx, "promoted", "2")
 	require.NoError(p.t, err)
 	require.Less(p.t, again.Header.Revision-written.Header.Revision, int64(1000), "the restart has raised the revision again")
 	lost, err := m.client.Get(ctx, "lost")
 	require.NoError(p.t, err)
 	require.Empty(p.t, lost.Kvs)
-	require.Equal(p.t, connections, s.connections(), "the promoted mirror has called its source")
+	require.Regexp(p.t, `"error".*is running again`, m.log())
 }
 
 func firstAnswer(watch clientv3.WatchChan) error {
@@ -84,7 +86,7 @@ func firstAnswer(watch clientv3.WatchChan) error {
 // interruptPromotion kills the mirror at some step of a promotion. If that has undone the promotion, it is repeated.
 func (p *play) interruptPromotion() {
 	m := p.mirror
-	cmd := exec.Command(target.Path, slices.Concat([]string{"mirror", "promote", "--yes"}, m.clientFlags)...)
+	cmd := exec.Command(target.Path, slices.Concat([]string{"mirror", "promote", "--yes", "--source-lost"}, m.clientFlags)...)
 	exited := server.RunProgram(p.t, cmd, filepath.Join(p.t.TempDir(), "promote.log"))
 	p.pause()
 	m.kill()
@@ -92,7 +94,7 @@ func (p *play) interruptPromotion() {
 	<-exited
 	m.start()
 	if st := m.awaitStatus("an answer", func(status) bool { return true }); st.State != promoted {
-		m.run("mirror", "promote", "--yes")
+		m.run("mirror", "promote", "--yes", "--source-lost")
 	}
 }
 
@@ -103,9 +105,13 @@ func TestPromotionAndGrowth(t *testing.T) {
 	m := startMirror(s, "--name=m1")
 	m.awaitInStep(s)
 
-	_, err := m.try("mirror", "promote", "--yes")
-	require.ErrorContains(t, err, s.links[s.members[0]].url, "the refusal names the member that answers")
+	link := s.links[s.members[0]]
+	_, err := m.try("mirror", "promote", "--yes", "--source-lost")
+	require.ErrorContains(t, err, "still answers at "+link.url)
 	s.kill(s.members...)
+	_, err = m.try("mirror", "promote", "--yes")
+	require.ErrorContains(t, err, link.url+" accepts connections, as a proxy")
+	require.NoError(t, link.listener.Close())
 	_, err = m.try("mirror", "promote")
 	require.ErrorContains(t, err, "--yes")
 	m.run("mirror", "promote", "--dry-run")
@@ -171,7 +177,7 @@ func TestNoPromotionOfHalfAGap(t *testing.T) {
 	m.kill()
 	s.kill(s.members...)
 	m.start()
-	await(t, "the promotion", func(context.Context) error { return errorOf(m.try("mirror", "promote", "--yes")) })
+	await(t, "the promotion", func(context.Context) error { return errorOf(m.try("mirror", "promote", "--yes", "--source-lost")) })
 	got, err := readKeys(t.Context(), m.client, 0)
 	require.NoError(t, err)
 	require.Equal(t, want, got)
@@ -187,15 +193,14 @@ func TestPromotionOfEarlierCopy(t *testing.T) {
 	require.NoError(t, err)
 	s.kill(s.members...)
 	s.replaceData("", s.token)
-	st := m.awaitStatus("an earlier copy", func(st status) bool { return len(st.EarlierCopies) == 1 })
 
 	earlier := newMirror(t, nil)
-	earlier.dir = st.EarlierCopies[0]
+	earlier.dir = m.reset()
 	earlier.start()
 	earlier.awaitState(ended)
 	checkRefusesWrites(t, earlier)
 	s.kill(s.members...)
-	earlier.run("mirror", "promote", "--yes")
+	earlier.run("mirror", "promote", "--yes", "--source-lost")
 	got, err := readContents(t.Context(), earlier.client)
 	require.NoError(t, err)
 	require.Equal(t, want, got)

@@ -25,8 +25,92 @@ func TestFollowsChangedFlag(t *testing.T) {
 	s.put("new", "1")
 	m.args = s.fromFlags(s.members...)
 	m.start()
-	m.awaitStatus("an earlier copy", func(st status) bool { return len(st.EarlierCopies) == 1 })
+	// The former members are forgotten, or they would lead back.
+	m.awaitState(stopped)
+	require.NoError(t, checkSameContents(t.Context(), former.client, m.client))
+	_, err := m.try("mirror", "reset")
+	require.ErrorContains(t, err, "--yes")
+	require.Contains(t, m.run("mirror", "reset", "--dry-run"), "would move to "+m.dir)
+	m.reset()
 	m.awaitInStep(s)
+	_, err = m.try("mirror", "reset", "--yes")
+	require.ErrorContains(t, err, "needs no new copy")
+}
+
+// A restore that raises the revision, and has lost only new keys, looks like deletions in a gap.
+func TestStopsAtRaisedRevision(t *testing.T) {
+	begin(t)
+	for _, cfg := range []sourceConfig{{}, {isPebbledash: true}} {
+		s := startSource(t, cfg)
+		s.put("kept", "1")
+		file := saveSnapshot(t, s.client)
+		s.put("lost", "1")
+		m := startMirror(s)
+		m.awaitInStep(s)
+		s.kill(s.members...)
+		if cfg.isPebbledash {
+			s.replaceData(file, s.token)
+		} else {
+			s.replaceData(file, s.token, "--bump-revision=1000", "--mark-compacted")
+		}
+		m.awaitState(stopped)
+		m.kill()
+		m.start()
+		m.awaitState(stopped)
+		keys, err := readKeys(t.Context(), m.client, 0)
+		require.NoError(t, err)
+		require.Contains(t, keys, "lost")
+	}
+}
+
+// The previous release has set a copy aside by itself. Both copies keep their keys, users and histories.
+func TestOpensDirectoryOfPreviousRelease(t *testing.T) {
+	begin(t)
+	s := startSource(t, sourceConfig{hasAuth: true})
+	m := newMirror(t, nil, s.fromFlags(s.members...)...)
+	m.program = server.Peer(t, "pebbledash-last").Path
+	m.start()
+	m.logIn()
+	fill := func(text string) contents {
+		s.grant(1, 3600)
+		s.put(witnessKey, configMap("witness", text))
+		m.awaitInStep(s)
+		last := s.put(witnessKey, configMap("witness", "replaced"), clientv3.WithLease(1))
+		m.awaitInStep(s)
+		s.compact(last)
+		m.awaitCompacted(last)
+		all, err := readContents(t.Context(), s.client)
+		require.NoError(t, err)
+		return all
+	}
+	first := fill("first-text")
+	s.cut(false)
+	s.kill(s.members...)
+	s.replaceData("", s.token)
+	s.heal()
+	dir := m.awaitStatus("an earlier copy", func(st status) bool { return len(st.EarlierCopies) == 1 }).EarlierCopies[0]
+	second := fill("second-text")
+	m.kill()
+
+	s.cut(false)
+	m.program = target.Path
+	earlier := newMirror(t, nil)
+	earlier.dir = dir
+	for text, c := range map[string]struct {
+		*mirror
+		want contents
+	}{"first-text": {earlier, first}, "second-text": {m, second}} {
+		c.start()
+		c.logIn()
+		got, err := readContents(t.Context(), c.client)
+		require.NoError(t, err)
+		require.Equal(t, c.want, got)
+		require.Contains(t, c.run("history", "versions", witnessKey, "-w", "yaml"), text)
+	}
+	s.heal()
+	s.put("later", "1")
+	require.Equal(t, []string{dir}, m.awaitInStep(s).EarlierCopies)
+	m.run("mirror", "compare")
 }
 
 func TestLosesOnlyKnownMemberInFirstCopy(t *testing.T) {

@@ -7,12 +7,12 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
-	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
 // A restore replaces the data of all members of the source.
@@ -40,9 +40,10 @@ func drawRestore(rng *rand.Rand) restore {
 func (s *source) replaceData(file, token string, flags ...string) {
 	tool := target.Path
 	if !s.isPebbledash {
-		tool = server.Peer(s.t, "etcdutl").Path
+		tool = etcdProgram(s.t, "etcdutl")
 	}
 	s.token = token
+	s.rootPassword = password
 	for _, m := range s.members {
 		require.NoError(s.t, os.RemoveAll(m.DataDir()))
 		m.AddArgs("--initial-cluster-state=new", "--initial-cluster-token="+token)
@@ -60,7 +61,7 @@ func (s *source) replaceData(file, token string, flags ...string) {
 }
 
 // witnessKey is written before each snapshot, and before each restore. So each restore from a snapshot rolls a key back.
-// If it only lost new keys, a bumped restore could not be told from deletions in a gap.
+// If it only lost new keys, a restore that is compacted since could look like deletions in a gap.
 const witnessKey = "/registry/configmaps/shop/witness"
 
 func (p *play) restore(in incident) (check func()) {
@@ -81,6 +82,13 @@ func (p *play) restore(in incident) (check func()) {
 			s.compact(p.timeline().last)
 			p.mirror.awaitCompacted(p.timeline().last)
 		}
+	}
+	if p.hasNewMembers {
+		// A cluster with another ID counts only at the URLs that the operator has named.
+		p.hasNewMembers = false
+		p.mirror.args[slices.IndexFunc(p.mirror.args, func(arg string) bool { return strings.HasPrefix(arg, "--from=") })] = s.fromFlags(s.members...)[0]
+		p.mirror.kill()
+		p.mirror.start()
 	}
 	end := func() {}
 	if r.runsAhead {
@@ -104,6 +112,7 @@ func (p *play) restore(in incident) (check func()) {
 	}
 	s.replaceData(file, token, flags...)
 	p.beginTimeline()
+	p.mayStop = true
 	// After a bump, an older snapshot can be too far behind.
 	for r.runsAhead && p.timeline().last <= old.last && old.last-p.timeline().last < 1000 {
 		p.write(1)
@@ -120,22 +129,52 @@ func (p *play) restore(in incident) (check func()) {
 	}
 }
 
-// checkEarlierCopy checks that the mirror has set aside what it had before a restore.
+// splice restores the source behind its proxy, which keeps the mirror's watch open. The proxy is suspended until the source has
+// passed its old revision.
+func (p *play) splice() (check func()) {
+	s := p.source
+	witness := fmt.Sprint("lost-", p.rng.Uint32())
+	s.put(witnessKey, configMap("witness", witness))
+	s.put(witnessKey, configMap("witness", p.value()))
+	before := p.awaitKeys()
+	old := p.timeline()
+	require.NoError(p.t, s.proxy.Signal(syscall.SIGSTOP))
+	s.kill(s.members...)
+	old.ended = clock.Real{}.Now()
+	s.replaceData(p.snapshots[len(p.snapshots)-1], s.token)
+	p.beginTimeline()
+	p.mayStop = true
+	for range 5 {
+		s.put(p.key(), p.value())
+	}
+	p.record()
+	require.NoError(p.t, s.proxy.Signal(syscall.SIGCONT))
+	return func() { p.checkEarlierCopy(before, old, witness) }
+}
+
+// checkEarlierCopy checks that the mirror keeps what it had before a restore, and that a reset sets it aside.
 func (p *play) checkEarlierCopy(before status, old *timeline, witness string) {
-	st := p.awaitKeys()
-	if len(st.EarlierCopies) == len(before.EarlierCopies) && !p.hasRolledBack(old) {
+	isAfterGap := func(st status) bool { return len(st.Gaps) > len(before.Gaps) && st.State == inStep }
+	st := p.mirror.awaitStatus("the mirror to notice the restore", func(st status) bool {
+		require.Equal(p.t, before.EarlierCopies, st.EarlierCopies, "the mirror has given up its copy")
+		require.False(p.t, st.State == inStep && st.Revision > before.Revision && !isAfterGap(st), "the mirror has spliced two histories")
+		return st.State == stopped || isAfterGap(st)
+	})
+	if st.State != stopped {
 		// Writes and deletions in a gap would have led to the same keys. The copy goes on, and keeps its history.
-		require.Greater(p.t, len(st.Gaps), len(before.Gaps), "%v", st)
+		require.False(p.t, p.hasRolledBack(old), "%v", st)
 		require.Contains(p.t, p.mirror.run("history", "versions", witnessKey, "-w", "yaml"), witness)
 		return
 	}
-	require.Len(p.t, st.EarlierCopies, len(before.EarlierCopies)+1, "%v", st)
-	require.Subset(p.t, st.EarlierCopies, before.EarlierCopies)
-	p.mirror.awaitMetric("pebbledash_mirror_earlier_copies", func(n float64) bool { return n == float64(len(st.EarlierCopies)) })
+	p.checkKeepsCopy(before, "the mirror to stay stopped", func(st status) bool { return st.State == stopped })
+	p.mirror.run("mirror", "promote", "--dry-run", "--source-lost")
+	dir := p.mirror.reset()
+	p.awaitKeys()
+	p.mirror.awaitMetric("pebbledash_mirror_earlier_copies", func(n float64) bool { return n == float64(len(st.EarlierCopies)+1) })
 
 	p.earlierCopies++
 	earlier := newMirror(p.t, p.authority, "--trusted-ca-file="+p.authority.Path("ca.crt"), "--client-cert-auth", "--client-cert-allowed-cn=root")
-	earlier.dir = st.EarlierCopies[slices.IndexFunc(st.EarlierCopies, func(dir string) bool { return !slices.Contains(before.EarlierCopies, dir) })]
+	earlier.dir = dir
 	earlier.start()
 	defer earlier.kill()
 	earlier.awaitState(ended)

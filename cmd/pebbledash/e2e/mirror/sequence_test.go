@@ -20,8 +20,9 @@ import (
 )
 
 var (
-	sequences = flag.Int("sequences", 3, "the number of sequences of TestSequences")
-	together  = flag.Int("together", 3, "how many sequences run at once")
+	sequences = flag.Int("sequences", 4, "the number of sequences of TestSequences")
+	only      = flag.String("incident", "", "the only kind of incident in TestSequences, for the sources that it fits")
+	together  = flag.Int("together", 4, "how many sequences run at once")
 )
 
 // A sequence is all that is drawn from one seed.
@@ -54,23 +55,36 @@ func draw(seed uint64) sequence {
 	rng := rand.New(rand.NewPCG(seed, 0))
 	oneIn := func(n int) bool { return rng.IntN(n) == 0 }
 	// Remainders instead of draws give a few consecutive seeds different sources.
-	hasPassword := seed%7 == 4
+	hasPassword := seed%4 == 0 && seed%8 != 0
+	hasProxy := seed%4 == 3 && seed%3 != 2
 	q := sequence{
-		source:         sourceConfig{isPebbledash: seed%3 == 2, hasThreeMembers: seed%5 >= 3, hasTLS: !hasPassword, hasAuth: oneIn(2) || hasPassword},
+		source: sourceConfig{
+			isPebbledash: seed%3 == 2, hasThreeMembers: seed%5 >= 3 && !hasProxy, hasTLS: !hasPassword && !hasProxy,
+			hasAuth: (seed%8 < 5 || hasPassword) && !hasProxy, hasProxy: hasProxy,
+		},
 		knowsOneMember: oneIn(2), isSlow: oneIn(3), isPromoted: seed%2 == 1,
 	}
-	others := []string{"kill source", "absence", "renew mirror", "gap", "restore"}
-	if q.source.hasTLS {
-		others = append(others, "renew source", "renew source")
+	var others []string
+	for _, k := range kinds {
+		if k.fits == nil || k.fits(q.source) {
+			others = append(others, k.name)
+		}
 	}
-	if q.source.hasThreeMembers {
-		others = append(others, "kill member", "replace member", "replace member")
+	chosen := []string{"gap", "restore", pick(rng, others...), pick(rng, others...)}
+	// Four consecutive seeds have each of the other kinds, as far as their sources fit.
+	for i, k := range kinds {
+		if k.isRare && slices.Contains(others, k.name) && (uint64(i)%4 == seed%4 || (k.fits != nil && !k.fits(sourceConfig{hasAuth: true}))) {
+			chosen = append(chosen, k.name)
+		}
 	}
-	for i, kind := range []string{"gap", "restore", pick(rng, others...), pick(rng, others...)} {
+	if *only != "" {
+		chosen = slices.DeleteFunc(others, func(name string) bool { return name != *only })
+	}
+	for i, kind := range chosen {
 		// The first two are not hasty, so that their gap and their earlier copy can be checked.
 		q.incidents = append(q.incidents, incident{
 			kind: kind, absence: pick(rng, "kill", "kill", "stop", "cut", "cut", "silent cut"), restore: drawRestore(rng),
-			isHasty: i >= 2 && oneIn(2), killsMirror: oneIn(3),
+			isHasty: i >= 2 && !kindNamed(kind).isRare && oneIn(2), killsMirror: oneIn(3),
 		})
 	}
 	rng.Shuffle(len(q.incidents), func(i, j int) { q.incidents[i], q.incidents[j] = q.incidents[j], q.incidents[i] })
@@ -82,7 +96,7 @@ func (in incident) String() string {
 	if in.kind == "restore" {
 		words = append(words, fmt.Sprintf("%+v", in.restore))
 	}
-	if in.kind == "gap" || in.kind == "absence" || (in.kind == "restore" && in.restore.runsAhead) {
+	if in.kind == "gap" || strings.HasSuffix(in.kind, "absence") || (in.kind == "restore" && in.restore.runsAhead) {
 		words = append(words, "by "+in.absence)
 	}
 	if in.isHasty {
@@ -109,11 +123,15 @@ type play struct {
 	// serial makes each value unique.
 	serial    int
 	lastLease clientv3.LeaseID
+	// hasNewMembers is set while --from may name no member of the source.
+	hasNewMembers bool
+	// mayStop is set from a restore until the mirror follows the restored source.
+	mayStop bool
 	coverage
 }
 
 // coverage counts what was checked.
-type coverage struct{ sequences, revisions, gaps, earlierCopies, promotions int }
+type coverage struct{ sequences, revisions, gaps, stops, earlierCopies, promotions int }
 
 func (q sequence) run(t *testing.T, seed uint64) coverage {
 	t.Helper()
@@ -157,7 +175,8 @@ func (p *play) startMirror(q sequence) {
 	if q.knowsOneMember {
 		known = known[:1]
 	}
-	args := append(p.source.fromFlags(known...), "--trusted-ca-file="+p.authority.Path("ca.crt"), "--client-cert-auth")
+	args := append(p.source.fromFlags(known...), "--trusted-ca-file="+p.authority.Path("ca.crt"), "--client-cert-auth",
+		"--client-cert-allowed-cn=root")
 	if q.isSlow {
 		args = append(args, "--snapshot-rate=4MiB")
 	}
@@ -214,7 +233,7 @@ func (p *play) glance() {
 	_, _ = p.observe(ctx)
 }
 
-// awaitKeys waits until the mirror is in step at the source's revision.
+// awaitKeys waits until the mirror is in step at the source's revision. After a restore that may take a reset.
 func (p *play) awaitKeys() (st status) {
 	p.t.Helper()
 	p.record()
@@ -222,8 +241,12 @@ func (p *play) awaitKeys() (st status) {
 		if st, err = p.observe(ctx); err == nil && st.Revision < p.timeline().last {
 			return fmt.Errorf("the source is at revision %d, and the status is %v", p.timeline().last, st)
 		}
+		if st.GetState() == stopped && p.mayStop {
+			p.mirror.reset()
+		}
 		return err
 	})
+	p.mayStop = false
 	return st
 }
 
@@ -258,11 +281,12 @@ func TestSequences(t *testing.T) {
 		total.sequences++
 		total.revisions += c.revisions
 		total.gaps += c.gaps
+		total.stops += c.stops
 		total.earlierCopies += c.earlierCopies
 		total.promotions += c.promotions
 	}
 	t.Logf("checked: %+v", total)
-	if total.sequences >= 3 {
-		require.NotContains(t, []int{total.revisions, total.gaps, total.earlierCopies, total.promotions}, 0)
+	if total.sequences >= 3 && *only == "" {
+		require.NotContains(t, []int{total.revisions, total.gaps, total.stops, total.earlierCopies, total.promotions}, 0)
 	}
 }

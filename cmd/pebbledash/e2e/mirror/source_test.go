@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"os"
+	"os/exec"
 	"path"
 	"path/filepath"
 	"regexp"
@@ -32,6 +33,10 @@ type sourceConfig struct {
 	isPebbledash, hasThreeMembers, hasTLS bool
 	// hasAuth enables authentication. The user root has a password, and is also the common name of the test's certificate.
 	hasAuth bool
+	// hasProxy puts etcd's grpc-proxy between the mirror and an etcd of one member, without TLS.
+	hasProxy bool
+	// sharedAuthority, if set, is that of another source.
+	sharedAuthority *certs.Authority
 	// args has further flags of the members.
 	args []string
 }
@@ -42,13 +47,16 @@ type source struct {
 	t       *testing.T
 	program string
 	// token is the members' --initial-cluster-token.
-	token   string
-	members server.Cluster
-	links   map[*server.Server]*link
+	token        string
+	rootPassword string
+	members      server.Cluster
+	links        map[*server.Server]*link
 	// authority has signed the certificates of the members and their clients. It is nil without TLS.
 	authority *certs.Authority
 	tls       *tls.Config
 	client    *clientv3.Client
+	// proxy is nil unless hasProxy is set.
+	proxy *os.Process
 	// served counts the calls that members have received, by method. A process is added when it is killed.
 	served map[string]int
 
@@ -61,13 +69,15 @@ type source struct {
 func startSource(t *testing.T, cfg sourceConfig) *source {
 	t.Helper()
 	s := &source{
-		sourceConfig: cfg, t: t, program: target.Path, token: "etcd-cluster",
+		sourceConfig: cfg, t: t, program: target.Path, token: "etcd-cluster", rootPassword: password,
 		links: map[*server.Server]*link{}, served: map[string]int{}, sent: map[string]int{},
 	}
 	if !s.isPebbledash {
-		s.program = server.Peer(t, "etcd").Path
+		s.program = etcdProgram(t, "etcd")
 	}
-	if s.hasTLS {
+	if s.sharedAuthority != nil {
+		s.useAuthority(s.sharedAuthority)
+	} else if s.hasTLS {
 		s.issueCertificates(t.TempDir())
 	}
 	s.members = server.Cluster{s.newMember()}
@@ -82,13 +92,37 @@ func startSource(t *testing.T, cfg sourceConfig) *source {
 
 // issueCertificates writes a new authority and its certificates. They replace those in the folder.
 func (s *source) issueCertificates(folder string) {
+	a, err := certs.New(folder, "source")
+	require.NoError(s.t, err)
+	require.NoError(s.t, a.Issue("server", "server", "127.0.0.1"))
+	require.NoError(s.t, a.Issue("client", "root"))
+	s.useAuthority(a)
+}
+
+func (s *source) useAuthority(a *certs.Authority) {
 	var err error
-	s.authority, err = certs.New(folder, "source")
+	s.authority = a
+	s.tls, err = a.Client("root")
 	require.NoError(s.t, err)
-	require.NoError(s.t, s.authority.Issue("server", "server", "127.0.0.1"))
-	require.NoError(s.t, s.authority.Issue("client", "root"))
-	s.tls, err = s.authority.Client("root")
-	require.NoError(s.t, err)
+}
+
+// etcdProgram returns the path of etcd or etcdutl. PEBBLEDASH_OLDER_ETCD names a folder with those of another version.
+func etcdProgram(t *testing.T, name string) string {
+	t.Helper()
+	if dir := os.Getenv("PEBBLEDASH_OLDER_ETCD"); dir != "" {
+		return filepath.Join(dir, name)
+	}
+	return server.Peer(t, name).Path
+}
+
+// startProxy returns the URL of a grpc-proxy in front of a member. It outlives the member's processes.
+func (s *source) startProxy(memberURL string) string {
+	url := freeURL(s.t, "http")
+	dir := s.t.TempDir()
+	cmd := exec.Command(s.program, "grpc-proxy", "start", "--endpoints="+memberURL, "--listen-addr="+strings.TrimPrefix(url, "http://"), "--data-dir="+dir)
+	server.RunProgram(s.t, cmd, filepath.Join(dir, "proxy.log"))
+	s.proxy = cmd.Process
+	return url
 }
 
 func (s *source) newMember() *server.Server {
@@ -99,7 +133,11 @@ func (s *source) newMember() *server.Server {
 		args = append(args, servingFlags(s.authority)...)
 	}
 	url := freeURL(s.t, scheme)
-	l := newLink(s.t, url)
+	behindLink := url
+	if s.hasProxy {
+		behindLink = s.startProxy(url)
+	}
+	l := newLink(s.t, behindLink)
 	name := server.MemberName(len(s.links))
 	m, err := server.New(server.Config{
 		Binary: s.program, Name: name, DataDir: filepath.Join(s.t.TempDir(), name), LogPath: filepath.Join(s.t.TempDir(), name+".log"),
@@ -201,7 +239,7 @@ func (s *source) connect() {
 	cfg := clientv3.Config{TLS: s.tls, MaxCallSendMsgSize: 64 << 20, DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(count)}}
 	if s.hasAuth && !s.hasTLS {
 		cfg.Username = "root"
-		cfg.Password = password
+		cfg.Password = s.rootPassword
 	}
 	cfg.Endpoints = s.members.Running().Endpoints()
 	cfg.Logger = zap.NewNop()
@@ -244,7 +282,8 @@ func (s *source) countCalls(m *server.Server) {
 // readingMethods are the methods that a mirror may call.
 var readingMethods = []string{
 	"Range", "Watch", "LeaseLeases", "LeaseTimeToLive", "Snapshot", "Hash", "HashKV", "Status", "MemberList",
-	"Authenticate", "AuthStatus", "UserList", "RoleList",
+	"Authenticate", "AuthStatus", "UserList", "RoleList", "UserGet", "RoleGet", "Purges",
+	"Downgrade", // It only validates.
 }
 
 // checkOnlyRead kills the source, and checks that nobody but the test has written to it.

@@ -126,7 +126,7 @@ func TestTimesThatWereNotSeen(t *testing.T) {
 // promoteAfterLoss promotes a mirror whose source is dead.
 func (m *mirror) promoteAfterLoss() {
 	m.t.Helper()
-	m.run("mirror", "promote", "--yes")
+	m.run("mirror", "promote", "--yes", "--source-lost")
 	m.awaitState(promoted)
 }
 

@@ -104,6 +104,9 @@ func (p *play) writeOnce() {
 		p.grant(3601 + p.rng.Int64N(1000))
 	case k < 85:
 		apply(clientv3.OpPut(p.key(), p.value(), clientv3.WithLease(recent)))
+	case k < 87:
+		p.source.do(func(ctx context.Context) error { return errorOf(c.Revoke(ctx, recent)) })
+		p.source.grant(recent, 3601+p.rng.Int64N(1000))
 	case k < 90:
 		p.source.do(func(ctx context.Context) error { return errorOf(c.Revoke(ctx, recent)) })
 	case k < 91:
@@ -116,7 +119,20 @@ func (p *play) writeOnce() {
 	}
 }
 
-// grant never uses an ID again, because a mirror would keep the earlier TTL.
+// regrantLease gives a lease that the mirror has another TTL.
+func (p *play) regrantLease() {
+	s := p.source
+	lease := p.grant(3601)
+	s.put("leased", p.value(), clientv3.WithLease(lease))
+	p.settle()
+	end := p.beginAbsence("cut")
+	s.do(func(ctx context.Context) error { return errorOf(s.client.Revoke(ctx, lease)) })
+	s.grant(lease, 7200)
+	s.put("leased", p.value(), clientv3.WithLease(lease))
+	end()
+	p.settle()
+}
+
 func (p *play) grant(seconds int64) clientv3.LeaseID {
 	p.lastLease++
 	p.source.grant(p.lastLease, seconds)

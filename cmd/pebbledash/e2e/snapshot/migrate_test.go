@@ -255,14 +255,19 @@ func TestMigration(t *testing.T) {
 	addUsers(t, old)
 	old = client(t, from[0].client, "root")
 	members := startNew(t, b.pebbledash, to)
-	clients := make([]*clientv3.Client, 3)
-	for i, u := range to {
-		clients[i] = client(t, u.client, "")
-	}
 
 	w := startWriters(t, old, 4)
 	m := newMigration(t, b, from[0].client, to[0].client, to[1].client, to[2].client)
 	kill, _ := m.start()
+	anonymous := client(t, to[1].client, "")
+	require.NoError(t, etcdclient.Retry(t.Context(), func(ctx context.Context) error {
+		_, err := anonymous.Authenticate(ctx, "root", password)
+		return err
+	}), "the users come first")
+	clients := make([]*clientv3.Client, 3)
+	for i, u := range to {
+		clients[i] = client(t, u.client, "root")
+	}
 	waitForRevision(t, clients[1], 3)
 	kill() // possibly while it replays the snapshot
 	kill, _ = m.start()
@@ -316,7 +321,7 @@ func TestMigration(t *testing.T) {
 	require.Contains(t, out, fmt.Sprint("was finished at revision ", want.Revision))
 	out, err = m.try(m.flags...)
 	require.Error(t, err)
-	require.Contains(t, out, "there is nothing left to mirror")
+	require.Contains(t, out, "there is nothing left to copy")
 	entries, err := os.ReadDir(filepath.Dir(m.output))
 	require.NoError(t, err)
 	require.Len(t, entries, 1, "the snapshot was not removed: %v", entries)

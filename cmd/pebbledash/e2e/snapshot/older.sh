@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 #
-# older.sh [FLAG of go test...] runs the tests of migrations, snapshots and conversions against etcd 3.5 and 3.6.
+# older.sh [FLAG of go test...] runs the tests of migrations, mirrors, snapshots and conversions against etcd 3.5 and 3.6.
 # It builds each version once, in about three minutes, and keeps it in the cache.
 
 set -euo pipefail
@@ -19,5 +19,6 @@ for version in v3.5.16 v3.5.37 v3.6.18; do
 	echo "etcd $version"
 	[[ $version == v3.5.16 ]] ||
 		PEBBLEDASH_OLDER_ETCD=$dir go test -vet=off -count=1 -timeout=15m -run 'TestMigrat|TestFinish|TestRoundTrip|TestEtcdRefuses' "$@"
+	[[ $version == v3.5.16 ]] || PEBBLEDASH_OLDER_ETCD=$dir go test -vet=off -count=1 -timeout=30m -run TestSequences ../mirror "$@"
 	PEBBLEDASH_ETCD=$dir/etcd go test -vet=off -count=1 -timeout=15m ../convert ../../../../storage/convert "$@"
 done

@@ -14,6 +14,7 @@
 //	mirror_kubeadm.go   what the files of a node of kubeadm say of its etcd
 //	mirror_admit.go     the certificates that it admits
 //	mirror_control.go   "mirror status", "mirror compare" and "mirror promote"
+//	mirror_reset.go     "mirror reset"
 //	mirror_status.go    the status of a mirror, for people and as JSON
 //	members.go          "members wait" and "members shrink"
 //	members_recover.go  "members recover"

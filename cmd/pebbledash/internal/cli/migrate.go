@@ -57,7 +57,7 @@ func newMigrateCommand() *cobra.Command {
 	cmd := subcommand.New("migrate", "Move a running etcd or Pebbledash into an empty, running Pebbledash")
 	cmd.Long = `Copies a live cluster into an empty, running Pebbledash cluster and keeps the copy in
 sync. It copies all keys with their revisions, the history since the last compaction,
-and leases. It runs until you stop it. Run it again to continue.
+leases and users. It runs until you stop it. Run it again to continue.
 
 When it reports "in step", stop the clients that write to the old cluster, run
 "pebbledash migrate finish" with the same flags, and point the clients to the new cluster.`
@@ -118,6 +118,10 @@ It also fails if the data uses more than 90% of any quota in the new cluster.`
 				"leases; %s\npoint the clients to %s now (kube-apiserver: --etcd-servers), and do not switch them "+
 				"back\n",
 			done.Revision, done.Compacted, done.Hash, done.HashRevision, done.Leases, users, strings.Join(cfg.To.URLs, ","))
+		if cfg.To.User == "" {
+			cfg.To.User = cfg.From.User // The new cluster has the old one's users.
+			cfg.To.Password = cfg.From.Password
+		}
 		warnOfMigratedQuotas(cmd.Context(), cmd.ErrOrStderr(), cfg.From, cfg.To)
 		if done.LostRevisions > 0 {
 			err = errors.Join(err, fmt.Errorf("the old cluster received writes after the final comparison; "+
@@ -237,6 +241,12 @@ func (p *migrateProgress) report(now migrate.Progress) {
 		}
 	case migrate.Replaying, migrate.CatchUp:
 		text += fmt.Sprintf(": revision %d of %d, %d behind, %.0f/s", now.Revision, now.SourceRevision, now.SourceRevision-now.Revision, rate)
+	}
+	switch {
+	case !now.SilentSince.IsZero():
+		text = fmt.Sprintf("the old cluster has not answered since %s; the new one is at revision %d", migrate.FormatTime(now.SilentSince), now.Revision)
+	case now.SourceWarning != "":
+		text += "; " + now.SourceWarning
 	}
 	share := -1.0
 	if total > 0 {

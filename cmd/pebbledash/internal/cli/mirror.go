@@ -50,7 +50,8 @@ func (f *mirrorFlags) add(to *pflag.FlagSet) {
 	own.Lookup("from-user").Annotations = map[string][]string{"classified": {"true"}}
 	own.DurationVar(&f.compareEvery, "compare-every", 0, "Time between two comparisons of the mirror's hash with the source's. "+
 		`Each makes one member of the source read all its data. By default only "mirror compare" compares.`)
-	own.Int64Var(&f.snapshotRate, "snapshot-rate", 32<<20, "Bytes a second at which a snapshot of the source is fetched and replayed (0 for no limit).")
+	own.Int64Var(&f.snapshotRate, "snapshot-rate", 32<<20, "Bytes a second at which a snapshot of the source is replayed (0 for no limit). "+
+		"Its download is never slowed.")
 	own.BoolVar(&f.admitsAll, "admit-all-certs", false, "Admit every certificate of the source's authority. "+
 		"Set it only if the source has no revocation list and no allowed names.")
 	to.AddFlagSet(own)
@@ -95,7 +96,7 @@ It takes a member's flags. It ignores ETCD_ variables, which may be meant for th
 		}
 		return run(cmd.Context(), cfg)
 	}
-	cmd.AddCommand(newMirrorStatus(environ), newMirrorCompare(environ), newMirrorPromote(environ))
+	cmd.AddCommand(newMirrorStatus(environ), newMirrorCompare(environ), newMirrorPromote(environ), newMirrorReset(environ))
 	cmd.Long += commandsTitle + "\n"
 	for _, c := range cmd.Commands() {
 		cmd.Long += fmt.Sprintf("\n  %-8s  %s", c.Name(), c.Short)
@@ -121,10 +122,9 @@ func (f *mirrorFlags) config(environ []string) (*options.CompletedConfig, error)
 		return nil, subcommand.ConfigError{Err: err}
 	}
 	mirror := &migrate.MirrorConfig{DataDir: f.member.Member.DataDir, SnapshotRate: f.snapshotRate, CompareEvery: f.compareEvery}
-	if !dir.IsPromoted && (!dir.IsEarlier || len(f.from.urls) > 0) {
-		if mirror.From, err = f.from.endpoint(); err != nil {
-			return nil, err
-		}
+	// A promoted mirror only looks out for the source's return, and must start without its files.
+	if mirror.From, err = f.from.endpoint(); err != nil && !dir.IsPromoted && (!dir.IsEarlier || len(f.from.urls) > 0) {
+		return nil, err
 	}
 	hasPeerPort, err := f.defaultListeners(dir)
 	if err != nil {

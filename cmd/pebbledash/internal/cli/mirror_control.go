@@ -24,8 +24,8 @@ import (
 const (
 	// mirrorCallTimeout limits a call to a mirror, except a comparison.
 	mirrorCallTimeout = time.Minute
-	// promotionTimeout is how long "mirror promote" waits for the mirror's restart.
-	promotionTimeout = 5 * time.Minute
+	// restartTimeout is how long a command waits for the mirror's restart.
+	restartTimeout = 5 * time.Minute
 )
 
 // A mirrorClient connects a command to a mirror.
@@ -134,7 +134,7 @@ The exit code is 1 if the hashes differ.`
 		}
 		if c.Hash != c.SourceHash {
 			return fmt.Errorf("the mirror %s; if the source's members agree (etcdctl endpoint hashkv --cluster), "+
-				"start the mirror with a new directory", describeComparison(c))
+				`run "pebbledash mirror reset"`, describeComparison(c))
 		}
 		_, err = fmt.Fprintln(cmd.OutOrStdout(), "the mirror", describeComparison(c))
 		return err
@@ -148,8 +148,10 @@ func newMirrorPromote(environ []string) *cobra.Command {
 So the command raises the revision and compacts it, and clients must list again. It shows what
 may be lost, and asks.
 
-It refuses while a member of the source answers. Make sure that none comes back. If the source still
-works, use "pebbledash migrate finish" instead, which loses nothing.`
+It refuses unless each member of the source refuses connections. A member that is silent, or behind
+a proxy, may still serve other clients: make sure that it is gone, and add --source-lost. If the
+source still works, use "pebbledash migrate finish" instead, which loses nothing.`
+	isLost := cmd.Flags().Bool("source-lost", false, "Declare that all members of the source are gone for good, although the mirror cannot tell.")
 	bump := cmd.Flags().Int64("bump-revision", 0, "Raise the revision by this amount, instead of above all that any cluster can have given.")
 	dryRun := cmd.Flags().Bool("dry-run", false, "Only show what may be lost.")
 	yes := cmd.Flags().BoolP("yes", "y", false, "Do not ask.")
@@ -161,7 +163,7 @@ works, use "pebbledash migrate finish" instead, which loses nothing.`
 			return subcommand.UsageError{Err: errors.New("--bump-revision must be at least 1; without the flag, the promotion chooses a safe revision")}
 		}
 		out := cmd.OutOrStdout()
-		st, err := client.promote(cmd.Context(), &migrationpb.PromoteRequest{BumpRevision: *bump, DryRun: true})
+		st, err := client.promote(cmd.Context(), &migrationpb.PromoteRequest{BumpRevision: *bump, SourceLost: *isLost, DryRun: true})
 		if err != nil {
 			return err
 		}
@@ -177,10 +179,13 @@ works, use "pebbledash migrate finish" instead, which loses nothing.`
 				return errors.Join(errors.New("the mirror was not promoted; answer yes, or set --yes"), err)
 			}
 		}
-		if _, err := client.promote(cmd.Context(), &migrationpb.PromoteRequest{BumpRevision: *bump}); err != nil {
+		if _, err := client.promote(cmd.Context(), &migrationpb.PromoteRequest{BumpRevision: *bump, SourceLost: *isLost}); err != nil {
 			return err
 		}
-		if err := client.awaitPromotion(cmd.Context()); err != nil {
+		isPromoted := func(st *migrationpb.StandbyStatus, _ error) bool {
+			return st.GetState() == migrationpb.StandbyStatus_PROMOTED
+		}
+		if err := client.awaitRestart(cmd.Context(), isPromoted); err != nil {
 			return err
 		}
 		_, err = fmt.Fprintf(out, "promoted: the store takes writes\npoint the clients to it now (kube-apiserver: --etcd-servers), "+
@@ -190,20 +195,21 @@ works, use "pebbledash migrate finish" instead, which loses nothing.`
 	return cmd
 }
 
-func (c *mirrorClient) awaitPromotion(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, promotionTimeout)
+// awaitRestart asks for the status until isDone accepts the result.
+func (c *mirrorClient) awaitRestart(ctx context.Context, isDone func(*migrationpb.StandbyStatus, error) bool) error {
+	ctx, cancel := context.WithTimeout(ctx, restartTimeout)
 	defer cancel()
 	ticker := clock.Real{}.NewTicker(100 * time.Millisecond)
 	defer ticker.Stop()
 	for {
 		st, err := c.status(ctx)
-		if st.GetState() == migrationpb.StandbyStatus_PROMOTED {
+		if isDone(st, err) {
 			return nil
 		}
 		select {
 		case <-ticker.C():
 		case <-ctx.Done():
-			return errors.Join(errors.New("the mirror has not come back yet; it completes the promotion when it starts, so see its log"), err)
+			return errors.Join(errors.New("the mirror has not come back yet; it completes the work when it starts, so see its log"), err)
 		}
 	}
 }

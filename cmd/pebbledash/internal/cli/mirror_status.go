@@ -14,6 +14,7 @@ import (
 )
 
 func printLosses(out io.Writer, st *migrationpb.StandbyStatus) error {
+	st.Advice = ""
 	if err := printMirrorStatus(out, st); err != nil {
 		return err
 	}
@@ -24,8 +25,11 @@ func printLosses(out io.Writer, st *migrationpb.StandbyStatus) error {
 	if st.InStepUnixMs != 0 {
 		text += "\nkept: everything up to " + formatMoment(st.InStepUnixMs)
 	}
+	if st.Users.GetOutdated() || st.Users.GetUnconfirmed() {
+		text += "\nlost: the source's last changes of users or passwords; the earlier ones will work again, so repeat those changes"
+	}
 	if len(st.EarlierCopies) > 0 {
-		text += "\nnote: the source was emptied, restored or replaced before; an earlier copy may be the one that you want to promote"
+		text += "\nnote: the mirror was reset or damaged before; an earlier copy may be the one that you want to promote"
 	}
 	_, err := fmt.Fprintln(out, text)
 	return err
@@ -52,6 +56,17 @@ func describeComparison(c *migrationpb.Comparison) string {
 	return fmt.Sprintf("equals the source at revision %d: both have the hash %d", c.Revision, c.Hash)
 }
 
+// describeUsers says how a mirror's users differ from its source's, if they do.
+func describeUsers(u *migrationpb.Users) string {
+	switch {
+	case u.GetOutdated():
+		return "out of date, so nobody is admitted"
+	case u.GetUnconfirmed():
+		return "passwords are refused until a snapshot has confirmed them"
+	}
+	return ""
+}
+
 func printMirrorStatus(out io.Writer, st *migrationpb.StandbyStatus) error {
 	var text strings.Builder
 	line := func(label, format string, args ...any) {
@@ -70,6 +85,12 @@ func printMirrorStatus(out io.Writer, st *migrationpb.StandbyStatus) error {
 	}
 	if st.Problem != "" {
 		line("problem", "%s", st.Problem)
+	}
+	if st.Advice != "" {
+		line("what to do", "%s", st.Advice)
+	}
+	if users := describeUsers(st.Users); users != "" {
+		line("users", "%s", users)
 	}
 	if c := st.Comparison; c != nil {
 		line("comparison", "%s; %s", describeComparison(c), formatMoment(c.TimeUnixMs))
@@ -98,6 +119,10 @@ type mirrorJSON struct {
 	LastChange      time.Time       `json:"lastChange,omitzero"`
 	LastInStep      time.Time       `json:"lastInStep,omitzero"`
 	Problem         string          `json:"problem,omitempty"`
+	Advice          string          `json:"advice,omitempty"`
+	Users           string          `json:"users,omitempty"`
+	SourceAlarms    []string        `json:"sourceAlarms,omitempty"`
+	SourceReturned  bool            `json:"sourceReturned,omitempty"`
 	Gaps            []gapJSON       `json:"gaps,omitempty"`
 	EarlierCopies   []string        `json:"earlierCopies,omitempty"`
 	Comparison      *comparisonJSON `json:"comparison,omitempty"`
@@ -128,7 +153,8 @@ func mirrorJSONOf(st *migrationpb.StandbyStatus) mirrorJSON {
 	j := mirrorJSON{
 		State: migrate.StateName(st.State), Source: st.Source.GetName(), Revision: st.Revision, SourceRevision: st.SourceRevision,
 		LagSeconds: st.LagSeconds, LastChange: timeOf(st.LastChangeUnixMs), LastInStep: timeOf(st.InStepUnixMs),
-		Problem: st.Problem, EarlierCopies: st.EarlierCopies, Admits: st.Admits,
+		Problem: st.Problem, Advice: st.Advice, Users: describeUsers(st.Users), SourceAlarms: st.SourceAlarms,
+		SourceReturned: st.SourceReturned, EarlierCopies: st.EarlierCopies, Admits: st.Admits,
 	}
 	if id := st.Source.GetClusterId(); id != 0 {
 		j.SourceClusterID = member.FormatID(id)

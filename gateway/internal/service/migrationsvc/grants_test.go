@@ -9,14 +9,6 @@ import (
 	"github.com/pebbledash/pebbledash/storage/auth"
 )
 
-// storeAt is a Store that knows only its revision.
-type storeAt struct {
-	Store
-	revision int64
-}
-
-func (s storeAt) Revision() int64 { return s.revision }
-
 // etcd has no dates of grants, so a mirror dates each grant when it first copies it.
 func TestMirrorDatesNewGrants(t *testing.T) {
 	existing := map[string][]byte{
@@ -29,12 +21,15 @@ func TestMirrorDatesNewGrants(t *testing.T) {
 		source = append(source, &migrationpb.Row{Key: key, Value: value})
 	}
 	for _, revision := range []int64{10, 20} {
-		rows, err := (&Server{Store: storeAt{revision: revision}}).withGrantDates(existing, source)
-		require.NoError(t, err)
-		for _, row := range rows {
-			existing[row.Key] = row.Value
-		}
 		state, err := auth.Load(0, existing)
+		require.NoError(t, err)
+		// The copy lags behind its source.
+		writes, err := userTable{state, existing}.writesFor(&migrationpb.ReplaceUsersRequest{Rows: source, SourceRevision: revision}, 2)
+		require.NoError(t, err)
+		for _, w := range writes {
+			existing[w.Key] = w.Value
+		}
+		state, err = auth.Load(0, existing)
 		require.NoError(t, err)
 		require.Zero(t, state.ReadableSince("old", []byte("a"), nil))
 		require.EqualValues(t, 10, state.ReadableSince("new", []byte("a"), nil))

@@ -1,13 +1,10 @@
 package migrationsvc
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
-	"slices"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -16,10 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/service"
 	"github.com/pebbledash/pebbledash/gateway/internal/users"
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
-	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
-	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // Mirror runs the migration of a mirror. The errors of its calls are gRPC's.
@@ -27,6 +22,7 @@ type Mirror interface {
 	Status(ctx context.Context) *migrationpb.StandbyStatus
 	Compare(ctx context.Context) (*migrationpb.Comparison, error)
 	Promote(ctx context.Context, r *migrationpb.PromoteRequest) (*migrationpb.StandbyStatus, error)
+	Reset(ctx context.Context, r *migrationpb.ResetRequest) (*migrationpb.StandbyStatus, error)
 	// AwaitSource waits briefly until the mirror has all that its source had at the call. It returns 0, or else the lag.
 	AwaitSource(ctx context.Context) (lag time.Duration)
 	// IsIncomplete reports whether the keys are in a state that the source has never had.
@@ -47,7 +43,7 @@ type MirrorServer struct {
 }
 
 func (s *MirrorServer) check(ctx context.Context) error {
-	err := s.CheckPermission(ctx, users.Admin)
+	err := s.CheckPermission(users.DespiteOutdated(ctx), users.Admin)
 	if err == nil && s.Mirror == nil {
 		err = status.Error(codes.Unimplemented, "pebbledash: this member is no mirror")
 	}
@@ -78,6 +74,14 @@ func (s *MirrorServer) Promote(ctx context.Context, r *migrationpb.PromoteReques
 	return s.Mirror.Promote(ctx, r)
 }
 
+// Reset makes the mirror set its copy aside, and begin a new one.
+func (s *MirrorServer) Reset(ctx context.Context, r *migrationpb.ResetRequest) (*migrationpb.StandbyStatus, error) {
+	if err := s.check(ctx); err != nil {
+		return nil, err
+	}
+	return s.Mirror.Reset(ctx, r)
+}
+
 // Reserve begins a migration that has no source yet, unless one has ever begun. It reports whether that one has ended.
 func (s *Server) Reserve(ctx context.Context) (hasEnded bool, err error) {
 	m, err := currentMigrations(ctx, s.Store)
@@ -101,69 +105,6 @@ func (s *Server) Reserve(ctx context.Context) (hasEnded bool, err error) {
 	return false, s.writeRow(ctx, m, member.MigrationOn, &migrationRecord{IsMirror: true})
 }
 
-// ReplaceUsers replaces the users and roles of a mirror.
-func (s *Server) ReplaceUsers(ctx context.Context, rows []*migrationpb.Row) error {
-	s.endMu.Lock()
-	defer s.endMu.Unlock()
-	m, err := currentMigrations(ctx, s.Store)
-	if err != nil {
-		return err
-	}
-	if m.running == nil {
-		return evaluate.ErrNotMigrating
-	}
-	return s.ImportUsers(ctx, rows)
-}
-
-// withGrantDates dates the grants that the source has made since its users were last copied. etcd has no dates, but a
-// mirror has a history that they must protect.
-func (s *Server) withGrantDates(existing map[string][]byte, rows []*migrationpb.Row) ([]*migrationpb.Row, error) {
-	state, err := auth.Load(0, existing)
-	if err != nil {
-		return nil, err
-	}
-	writes := make([]auth.Write, len(rows))
-	for i, row := range rows {
-		writes[i] = auth.Write{Key: row.Key, Value: row.Value}
-	}
-	if writes, err = state.DateGrants(writes, func() (int64, error) { return s.Store.Revision(), nil }); err != nil {
-		return nil, status.Errorf(codes.InvalidArgument, "pebbledash: the source's users or roles are invalid: %v", err)
-	}
-	dated := make([]*migrationpb.Row, len(writes))
-	for i, w := range writes {
-		dated[i] = &migrationpb.Row{Key: w.Key, Value: w.Value}
-	}
-	return dated, nil
-}
-
-// userWrites returns the writes that turn the existing rows of auth.Table into the source's.
-func userWrites(existing map[string][]byte, rows []*migrationpb.Row) ([]mvcc.RecordWrite, error) {
-	next := map[string][]byte{}
-	var writes []mvcc.RecordWrite
-	for _, row := range rows {
-		next[row.Key] = row.Value
-		if have, ok := existing[row.Key]; !ok || !bytes.Equal(have, row.Value) {
-			writes = append(writes, mvcc.RecordWrite{Key: row.Key, Value: append([]byte{}, row.Value...)})
-		}
-	}
-	state, err := auth.Load(0, next)
-	if err != nil {
-		return nil, status.Errorf(codes.InvalidArgument, "pebbledash: the source's users or roles are invalid: %v", err)
-	}
-	for _, key := range slices.Sorted(maps.Keys(existing)) {
-		// The source never sends the secret that signs tokens, but any login to this cluster can create one.
-		if _, ok := next[key]; !ok && !auth.IsSecret(key) {
-			writes = append(writes, mvcc.RecordWrite{Key: key})
-		}
-	}
-	for key := range existing {
-		if auth.IsSecret(key) && len(writes) > 0 && !state.Enabled() {
-			writes = append(writes, mvcc.RecordWrite{Key: key}) // Disabling authentication ends all tokens.
-		}
-	}
-	return writes, nil
-}
-
 // Promote raises the revision to the given one, compacts it, and ends the migration. It may be repeated.
 func (s *Server) Promote(ctx context.Context, revision int64) error {
 	m, err := currentMigrations(ctx, s.Store)
@@ -175,6 +116,9 @@ func (s *Server) Promote(ctx context.Context, revision int64) error {
 		return errors.New("the promotion would lower the revision")
 	}
 	if _, err := s.Store.Do(ctx, evaluate.RaiseTo(revision), evaluate.TableVersion{}); err != nil {
+		return err
+	}
+	if err := s.adoptUsers(ctx); err != nil {
 		return err
 	}
 	end := *m.running

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"sync"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -70,9 +69,8 @@ type Server struct {
 	Imports chan struct{}
 	// OwnMirror is nil unless the member is a mirror.
 	OwnMirror Mirror
-
-	// endMu keeps ReplaceUsers from changing the users after Finish.
-	endMu sync.Mutex
+	// ProcessID is random, and not 0.
+	ProcessID uint64
 }
 
 // withMigrationRecords checks that the client is an administrator, and then calls fn with the current migration
@@ -197,7 +195,8 @@ func (s *Server) contents(ctx context.Context) (string, error) {
 
 // Status returns the progress of the migration. The call is linearizable.
 func (s *Server) Status(ctx context.Context, _ *migrationpb.StatusRequest) (*migrationpb.StatusResponse, error) {
-	if _, err := s.Users.CheckLatest(ctx, users.Admin); err != nil {
+	by, err := s.Users.CheckLatest(users.DespiteOutdated(ctx), users.Admin)
+	if err != nil {
 		return nil, rpcerr.ToGRPC(err)
 	}
 	revision, err := s.Store.ReadIndex(ctx)
@@ -208,11 +207,14 @@ func (s *Server) Status(ctx context.Context, _ *migrationpb.StatusRequest) (*mig
 	if err != nil {
 		return nil, rpcerr.ToGRPC(err)
 	}
-	resp := &migrationpb.StatusResponse{Header: s.Header(revision), CompactRevision: s.Store.Compacted()}
+	resp := &migrationpb.StatusResponse{
+		Header: s.Header(revision), CompactRevision: s.Store.Compacted(), Users: describeUsers(by.State), ProcessId: s.ProcessID,
+	}
 	record := m.finished
 	if m.running != nil {
 		record = m.running
 		resp.On = true
+		resp.IsMirror = record.IsMirror
 		resp.NoRoom = s.LowSpaceWarning()
 	}
 	if record != nil {
@@ -340,8 +342,6 @@ func appendImported(op *evaluate.Import, revisions []*migrationpb.Revision) {
 func (s *Server) Finish(ctx context.Context, r *migrationpb.FinishRequest) (*migrationpb.FinishResponse, error) {
 	var revision int64
 	err := s.withMigrationRecords(ctx, func(ctx context.Context, m migrations) error {
-		s.endMu.Lock()
-		defer s.endMu.Unlock()
 		if m.running == nil && m.finished != nil && m.finished.ClusterID == r.ClusterId && m.finished.Revision == r.Revision {
 			return nil // An earlier call finished the migration, but its answer was lost.
 		}
@@ -361,7 +361,7 @@ func (s *Server) Finish(ctx context.Context, r *migrationpb.FinishRequest) (*mig
 		if err == nil {
 			// The imported users and roles take effect immediately. So if a later step fails, the client must log in
 			// as the source cluster's administrator before it retries.
-			err = s.ImportUsers(ctx, r.Users)
+			err = s.importUsers(ctx, r.Users)
 		}
 		if err != nil {
 			return err
@@ -380,35 +380,16 @@ func (s *Server) Finish(ctx context.Context, r *migrationpb.FinishRequest) (*mig
 	if s.OwnMirror != nil {
 		s.OwnMirror.Finished()
 	}
+	// Another process may have called ReplaceUsers just before the end.
+	if err := s.adoptUsers(ctx); err != nil {
+		return nil, rpcerr.ToGRPC(err)
+	}
 	return &migrationpb.FinishResponse{Header: s.Header(revision)}, nil
-}
-
-// ImportUsers copies the source cluster's users and roles into this cluster, unless they are already there. Only a
-// mirror's users, which are an earlier copy, may be replaced.
-func (s *Server) ImportUsers(ctx context.Context, rows []*migrationpb.Row) error {
-	version, existing, err := s.Store.LinearizableRecords(ctx, auth.Table)
-	if err != nil {
-		return err
-	}
-	if len(existing) > 0 {
-		if rows, err = s.withGrantDates(existing, rows); err != nil {
-			return err
-		}
-	}
-	writes, err := userWrites(existing, rows)
-	if err != nil || len(writes) == 0 {
-		return err
-	}
-	if len(existing) > 0 && s.OwnMirror == nil {
-		return status.Error(codes.FailedPrecondition, "pebbledash: the destination cluster already has users or roles, and they differ from the source's")
-	}
-	_, err = s.Store.WriteRecords(ctx, auth.Table, version, writes)
-	return err
 }
 
 // Abort ends the migration, and keeps the data that was copied.
 func (s *Server) Abort(ctx context.Context, _ *migrationpb.AbortRequest) (*migrationpb.AbortResponse, error) {
-	err := s.withMigrationRecords(ctx, func(ctx context.Context, m migrations) error {
+	err := s.withMigrationRecords(users.DespiteOutdated(ctx), func(ctx context.Context, m migrations) error {
 		if m.running == nil {
 			return evaluate.ErrNotMigrating
 		}

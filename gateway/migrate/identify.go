@@ -1,0 +1,99 @@
+package migrate
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+// answerTimeout is how long a healthy member takes at most to answer a small request.
+const answerTimeout = 3 * time.Second
+
+// An identity tells which store serves at a URL.
+type identity struct {
+	url string
+	// clusterID is 0 if no store has answered. err then says why.
+	clusterID uint64
+	revision  int64
+	// processID is 0 unless the store is a Pebbledash that has admitted the caller.
+	processID uint64
+	err       error
+}
+
+// identifyAll asks all of e's URLs at once. It takes at most answerTimeout.
+func identifyAll(ctx context.Context, e Endpoint) []identity {
+	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
+	defer cancel()
+	all := make([]identity, len(e.URLs))
+	var probes sync.WaitGroup
+	for i, url := range e.URLs {
+		probes.Go(func() { all[i] = identify(ctx, e.only(url)) })
+	}
+	probes.Wait()
+	return all
+}
+
+// identify asks e's only URL. It needs no valid password.
+func identify(ctx context.Context, e Endpoint) identity {
+	c, err := connect(ctx, e, 0)
+	if isRefusal(err) {
+		e.User = ""
+		e.spare = nil
+		c, err = connect(ctx, e, 0)
+	}
+	if err != nil {
+		return identity{url: e.URLs[0], err: err}
+	}
+	defer c.close()
+	// A mirror without a complete copy tells only this.
+	st, err := c.migration.Status(ctx, &migrationpb.StatusRequest{})
+	head := st.GetHeader()
+	if err != nil {
+		head, err = c.head(ctx)
+	}
+	if isRefusal(err) {
+		head, err = c.headOfRefusal(ctx)
+	}
+	return identity{url: e.URLs[0], clusterID: head.GetClusterId(), revision: head.GetRevision(), processID: st.GetProcessId(), err: err}
+}
+
+// headOfRefusal returns the header with which a member refuses a watch. Other refusals have none.
+func (c *cluster) headOfRefusal(ctx context.Context) (*pb.ResponseHeader, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	w, err := c.openWatch(ctx, &pb.WatchCreateRequest{Key: []byte{0}})
+	if err != nil {
+		return nil, err
+	}
+	r, err := w.Recv()
+	return r.GetHeader(), err
+}
+
+// ErrTwoClusters means that the URLs of an [Endpoint] lead to different clusters.
+var ErrTwoClusters = errors.New("the URLs lead to different clusters")
+
+// checkOneCluster returns ErrTwoClusters if the URLs that answer disagree.
+func checkOneCluster(ctx context.Context, e Endpoint, flag string) error {
+	if len(e.URLs) < 2 {
+		return nil
+	}
+	var first identity
+	for _, id := range identifyAll(ctx, e) {
+		switch {
+		case id.clusterID == 0:
+		case first.clusterID == 0:
+			first = id
+		case id.clusterID != first.clusterID:
+			return fmt.Errorf("%s: %w: %s is cluster %s, and %s is cluster %s; name the members of only one, and copy the other by itself",
+				flag, ErrTwoClusters, first.url, member.FormatID(first.clusterID), id.url, member.FormatID(id.clusterID))
+		}
+	}
+	return nil
+}
