@@ -43,14 +43,10 @@ func TestParse(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, 5, p.members)
 
-	p, _, err = parse([]string{"mirror-copy", "-server=a=/x/a", "-server=b=/x/b", "-snapshot-rate=8MiB,0"})
-	require.NoError(t, err)
-	require.Equal(t, []string{"8MiB", "0"}, p.snapshotRates)
-
 	for _, bad := range []string{
 		"quick -server=a=b -keys=5", "pods -server=a=b -keys=0", "mix -server=a=b -nodes=1,x", "quick -server=a=b -fill=5", "backup -server=a=b -value=0", "backup -server=a=b -fill=5 -value=6", "pods -server=a=b -scatter", "", "slow", "quick", "-server=a", "-server=a=", "-server=a=b x", "-server=a=b -turns=0", "-server=a=b -loads=x",
 		"quick -server=a=b -rounds=2", "compare -server=a=b -rounds=-1", "mix -server=a=b -share=0", "mix -server=a=b -share=-1",
-		"mirror-copy -server=a=b", "pods -server=a=b -snapshot-rate=0",
+		"mirror-copy -server=a=b",
 	} {
 		_, _, err := parse(strings.Fields(bad))
 		require.Error(t, err, bad)

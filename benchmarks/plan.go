@@ -74,8 +74,6 @@ type plan struct {
 	plot string
 	// overrides is set to measure etcd a second time, with separate clusters for events, leases and pods.
 	overrides bool
-	// snapshotRates lists the values of --snapshot-rate with which the mode "mirror-copy" makes a copy.
-	snapshotRates []string
 
 	// kubeAPIServer is the path of the kube-apiserver binary.
 	kubeAPIServer string
@@ -119,7 +117,7 @@ var modes = map[string]mode{
 	"mix": {inTurn(runMix), plan{
 		turns: 1, warmup: 4 * time.Second, measure: time.Minute, members: 1, nodes: []int{5000}, shares: []float64{1},
 	}},
-	copyMode: {runCopies, plan{turns: 1, measure: 20 * time.Second, members: 3, keys: 210_000, snapshotRates: []string{"32MiB", "0"}}},
+	copyMode: {runCopies, plan{turns: 1, measure: 20 * time.Second, members: 3, keys: 210_000}},
 }
 
 // modeNames returns the names of all modes, separated by commas.
@@ -179,7 +177,6 @@ func (p *plan) checkModeFlags(defaults *plan, mode string) error {
 		{"ways", defaults.deleteMethods != nil, p.deleteMethods != nil},
 		{"share", defaults.shares != nil, p.shares != nil},
 		{"encrypted", defaults.shares != nil, defaults.shares != nil || p.isEncrypted},
-		{"snapshot-rate", defaults.snapshotRates != nil, p.snapshotRates != nil},
 		{"kills", defaults.kills > 0, p.kills > 0},
 		{"revisions", defaults.revisions > 0, p.revisions > 0},
 		{"puts", defaults.puts > 0, p.puts > 0},
@@ -228,10 +225,6 @@ func (p *plan) addFlags(flags *flag.FlagSet) {
 			}
 			p.shares = append(p.shares, share)
 		}
-		return nil
-	})
-	flags.Func("snapshot-rate", "the `rates` at which mirror-copy makes a copy, separated by commas; 0 is no limit (default 32MiB,0)", func(s string) error {
-		p.snapshotRates = strings.Split(s, ",")
 		return nil
 	})
 	flags.BoolVar(&p.isEncrypted, "encrypted", false, "in mix, write values that do not compress")
