@@ -5,17 +5,13 @@ package process
 import (
 	"context"
 	"errors"
-	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
-	"strings"
-	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/pebbledash/pebbledash/pkg/testing/ports"
+	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
 // Cluster holds one or more server processes that form one store. Its resource usage is the sum over these processes.
@@ -23,60 +19,44 @@ type Cluster []*Server
 
 // Start starts a new cluster of n members, and waits until all members answer. Each member gets a subdirectory of dir.
 func Start(ctx context.Context, binary, dir string, n int, o Options) (Cluster, error) {
-	addrs, err := ports.Free(2 * n)
-	if err == nil && o.TLS {
-		err = o.issueCertificates(dir)
-	}
-	if err != nil {
-		return nil, err
-	}
-	var initial []string
-	members := make([]memberConfig, n)
-	for i := range members {
-		members[i] = memberConfig{name: fmt.Sprintf("m%d", i+1), client: addrs[2*i], peer: addrs[2*i+1], isTLS: o.TLS}
-		initial = append(initial, members[i].name+"="+url(o.TLS, members[i].peer))
-	}
-	servers := make(Cluster, n)
-	errs := make([]error, n)
-	var wg sync.WaitGroup
-	for i, member := range members {
-		member.initial = strings.Join(initial, ",")
-		folder := filepath.Join(dir, member.name)
-		if err := os.MkdirAll(filepath.Join(folder, "data"), 0o700); err != nil {
+	if o.TLS {
+		if err := o.issueCertificates(dir); err != nil {
 			return nil, err
 		}
-		servers[i] = &Server{Address: member.client, binary: binary, member: member, options: o, dir: folder}
-		wg.Go(func() { errs[i] = servers[i].Start(ctx) })
 	}
-	wg.Wait()
-	if err := errors.Join(errs...); err != nil {
-		for i, s := range servers {
-			if errs[i] == nil {
-				err = errors.Join(err, s.Kill())
-			}
+	c := make(Cluster, n)
+	members := make(server.Cluster, n)
+	for i := range c {
+		s, err := newServer(binary, server.MemberName(i), filepath.Join(dir, server.MemberName(i)), o)
+		if err != nil {
+			return nil, err
 		}
-		return nil, err
+		c[i] = s
+		members[i] = s.member
 	}
-	return servers, nil
+	members.SetInitialCluster()
+	if err := server.Each(c, func(s *Server) error { return s.Start(ctx) }); err != nil {
+		return nil, errors.Join(err, server.Each(c, (*Server).Kill))
+	}
+	return c, nil
 }
 
 // AddAndKillMember gives the server's cluster a learner, and kills the learner as soon as it answers a read.
 func (s *Server) AddAndKillMember(ctx context.Context) error {
-	addrs, err := ports.Free(2)
+	added, err := newServer(s.member.Config().Binary, "added", s.dir+"-added", s.options)
 	if err != nil {
 		return err
 	}
+	added.isLearner = true
+	peerURL := added.member.PeerURL()
+	added.member.Config().InitialCluster = s.member.Config().InitialCluster + ",added=" + peerURL
+	added.member.AddArgs("--initial-cluster-state=existing")
 	conn, err := s.Dial()
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	peerURL := url(s.options.TLS, addrs[1])
-	added := &Server{Address: addrs[0], binary: s.binary, options: s.options, dir: s.dir + "-added", isLearner: true}
-	added.member = memberConfig{"added", addrs[0], addrs[1], s.member.initial + ",added=" + peerURL, s.options.TLS}
-	added.options.Args = append(slices.Clip(s.options.Args), "--initial-cluster-state=existing")
-	_, err = pb.NewClusterClient(conn).MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{peerURL}, IsLearner: true})
-	if err := errors.Join(err, os.Mkdir(added.dir, 0o700)); err != nil {
+	if _, err := pb.NewClusterClient(conn).MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{peerURL}, IsLearner: true}); err != nil {
 		return err
 	}
 	if err := added.Start(ctx); err != nil {
@@ -88,17 +68,14 @@ func (s *Server) AddAndKillMember(ctx context.Context) error {
 // StartMirror starts "pebbledash mirror" of the cluster in dir, and waits until it answers. It has the members' flags,
 // followed by args.
 func (c Cluster) StartMirror(ctx context.Context, binary, dir string, args []string) (*Server, error) {
-	addrs, err := ports.Free(2)
+	o := c[0].options
+	o.Args = slices.Concat(o.Args, o.mirrorArgs, []string{"--from=" + c.clientURLs()}, args)
+	mirror, err := newServer(binary, "mirror", dir, o)
 	if err != nil {
 		return nil, err
 	}
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, err
-	}
-	o := c[0].options
-	o.Args = slices.Concat(o.Args, o.mirrorArgs, []string{"--from=" + c.clientURLs()}, args)
-	mirror := &Server{Address: addrs[0], binary: binary, isMirror: true, options: o, dir: dir}
-	mirror.member = memberConfig{"mirror", addrs[0], addrs[1], "mirror=" + url(o.TLS, addrs[1]), o.TLS}
+	mirror.isMirror = true
+	server.Cluster{mirror.member}.SetInitialCluster()
 	if err := mirror.Start(ctx); err != nil {
 		return nil, err
 	}
@@ -159,13 +136,7 @@ func (c Cluster) Usage() (Usage, error) {
 }
 
 // ResetPeak resets PeakBytes.
-func (c Cluster) ResetPeak() error {
-	var errs []error
-	for _, s := range c {
-		errs = append(errs, s.ResetPeak())
-	}
-	return errors.Join(errs...)
-}
+func (c Cluster) ResetPeak() error { return server.Each(c, (*Server).ResetPeak) }
 
 // PeakBytes returns the sum of the members' peak resident memory.
 func (c Cluster) PeakBytes() (int64, error) { return c.sum((*Server).PeakBytes) }
@@ -189,12 +160,4 @@ func (c Cluster) sum(of func(*Server) (int64, error)) (int64, error) {
 }
 
 // Stop stops all members concurrently, with SIGTERM.
-func (c Cluster) Stop() error {
-	errs := make([]error, len(c))
-	var wg sync.WaitGroup
-	for i, s := range c {
-		wg.Go(func() { errs[i] = s.Stop() })
-	}
-	wg.Wait()
-	return errors.Join(errs...)
-}
+func (c Cluster) Stop() error { return server.Each(c, (*Server).Stop) }

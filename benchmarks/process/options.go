@@ -74,7 +74,7 @@ func (c Cluster) APIServerArgs() []string {
 func (c Cluster) clientURLs() string {
 	var urls []string
 	for _, s := range c {
-		urls = append(urls, url(s.options.TLS, s.Address))
+		urls = append(urls, s.member.Endpoint())
 	}
 	return strings.Join(urls, ",")
 }

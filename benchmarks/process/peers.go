@@ -37,7 +37,8 @@ func (p PeerTraffic) Since(earlier PeerTraffic) (sum Traffic) {
 func (c Cluster) PeerTraffic() (PeerTraffic, error) {
 	var peerAddresses []string
 	for _, s := range c {
-		peerAddresses = append(peerAddresses, s.member.peer)
+		_, address, _ := strings.Cut(s.member.PeerURL(), "://")
+		peerAddresses = append(peerAddresses, address)
 	}
 	traffic := PeerTraffic{}
 	for _, s := range c {

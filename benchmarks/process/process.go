@@ -23,15 +23,12 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/pebbledash/pebbledash/pkg/testing/server/subprocess"
+	"github.com/pebbledash/pebbledash/pkg/testing/ports"
+	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
-const (
-	// startTimeout limits the wait for the first response. etcd can take almost a minute to restart with a large store.
-	startTimeout = 10 * time.Minute
-	// stopTimeout limits the wait for the exit after SIGTERM.
-	stopTimeout = 30 * time.Second
-)
+// startTimeout limits the wait for the first response. etcd can take almost a minute to restart with a large store.
+const startTimeout = 10 * time.Minute
 
 // Server is a running server.
 type Server struct {
@@ -42,77 +39,67 @@ type Server struct {
 
 	isLearner bool
 	isMirror  bool
-	binary    string
-	member    memberConfig
+	member    *server.Server
 	options   Options
 
 	cmd    *exec.Cmd
 	dir    string
-	child  *subprocess.Process
 	cgroup string // the directory of the cgroup that limits the memory, if any
 	killed bool   // set by Kill, until the server is started again
 }
 
-// memberConfig holds a member's name, its addresses, and its --initial-cluster.
-type memberConfig struct {
-	name, client, peer, initial string
-	isTLS                       bool
+// newServer returns a server that has not started. Its data and its log are in dir.
+func newServer(binary, name, dir string, o Options) (*Server, error) {
+	addrs, err := ports.Free(2)
+	if err != nil {
+		return nil, err
+	}
+	s := &Server{Address: addrs[0], options: o, dir: dir}
+	s.member, err = server.New(server.Config{
+		Binary: binary, Name: name, DataDir: filepath.Join(dir, "data"), LogPath: filepath.Join(dir, "log"),
+		ClientURL: url(o.TLS, addrs[0]), PeerURL: url(o.TLS, addrs[1]), Args: o.Args, BeforeStart: s.prepare,
+	})
+	return s, err
+}
+
+func (s *Server) prepare(cmd *exec.Cmd) (err error) {
+	s.cmd = cmd
+	cmd.Dir = s.dir
+	// Let the server write its log to the file. A pipe would make it wait for this busy process.
+	cmd.Stdout = nil
+	if s.isMirror {
+		cmd.Args = slices.Insert(cmd.Args, 1, "mirror")
+	}
+	if limit := s.options.MemoryBytes; limit > 0 {
+		s.cgroup, err = limitMemory(cmd, limit)
+	}
+	return err
 }
 
 // Start starts the server, and returns once the server responds. The server keeps any data from earlier runs, and
 // appends its output to s.dir/log.
 func (s *Server) Start(ctx context.Context) error {
-	args := append(arguments(s.dir, s.member), s.options.Args...)
-	if s.isMirror {
-		args = append([]string{"mirror"}, args...)
-	}
-	cmd := exec.Command(s.binary, args...)
-	cmd.Dir = s.dir
-	cmd.Env = Environ()
-	if limit := s.options.MemoryBytes; limit > 0 {
-		var err error
-		if s.cgroup, err = limitMemory(cmd, limit); err != nil {
-			return err
-		}
-	}
 	begin := time.Now()
-	child, err := subprocess.Start("the server", cmd, s.log())
-	if err != nil {
+	if err := s.member.StartAsync(); err != nil {
 		return err
 	}
-	s.cmd = cmd
-	s.child = child
 	s.killed = false
 	if err := s.waitReady(ctx); err != nil {
-		err = fmt.Errorf("%s does not respond: %w; last log lines:\n%s", s.binary, err, subprocess.LogTail(s.log()))
+		err = fmt.Errorf("%s does not respond: %w; last log lines:\n%s", s.member.Config().Binary, err, s.member.LogTail())
 		return errors.Join(err, s.Kill())
 	}
 	s.StartupTime = time.Since(begin)
 	return nil
 }
 
-func (s *Server) log() string { return filepath.Join(s.dir, "log") }
-
 // Pid returns the ID of the server's process.
 func (s *Server) Pid() int { return s.cmd.Process.Pid }
 
 // CheckRunning returns an error, with the end of the log, if the server has exited.
-func (s *Server) CheckRunning() error { return s.child.CheckRunning() }
+func (s *Server) CheckRunning() error { return s.member.CheckRunning() }
 
 // IsEtcd reports whether the program's name begins with "etcd".
 func IsEtcd(binary string) bool { return strings.HasPrefix(filepath.Base(binary), "etcd") }
-
-// arguments returns the flags for a program's addresses and data directory.
-func arguments(dir string, member memberConfig) []string {
-	data := filepath.Join(dir, "data")
-	client := url(member.isTLS, member.client)
-	peer := url(member.isTLS, member.peer)
-	return []string{
-		"--name=" + member.name, "--data-dir=" + data,
-		"--listen-client-urls=" + client, "--advertise-client-urls=" + client,
-		"--listen-peer-urls=" + peer, "--initial-advertise-peer-urls=" + peer, "--initial-cluster=" + member.initial,
-	}
-}
 
 // Environ returns this process's environment without the ETCD_ variables. Both etcd and Pebbledash would read those as
 // settings.
@@ -123,13 +110,8 @@ func Environ() []string {
 func (s *Server) waitReady(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	go func() {
-		select {
-		case <-s.child.Exited:
-			cancel()
-		case <-ctx.Done():
-		}
-	}()
+	ctx, stopWaiting := s.member.WhileRunning(ctx)
+	defer stopWaiting()
 	conn, err := s.Dial()
 	if err != nil {
 		return err
@@ -161,7 +143,7 @@ func DialTLS(address string, config *tls.Config) (*grpc.ClientConn, error) {
 
 // Get returns one of the server's HTTP pages.
 func (s *Server) Get(ctx context.Context, path string) ([]byte, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url(s.options.TLS, s.Address)+path, http.NoBody)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, s.member.Endpoint()+path, http.NoBody)
 	if err != nil {
 		return nil, err
 	}
@@ -215,15 +197,16 @@ func (s *Server) Stop() error {
 		return nil
 	}
 	defer os.Remove(s.cgroup)
-	if err := s.child.CheckRunning(); err != nil {
+	if err := s.CheckRunning(); err != nil {
 		return err
 	}
-	return s.child.Stop(stopTimeout)
+	_, err := s.member.Stop()
+	return err
 }
 
 // Kill kills the server and waits for it to exit. A later Stop does nothing.
 func (s *Server) Kill() error {
 	defer os.Remove(s.cgroup)
 	s.killed = true
-	return s.child.Kill()
+	return s.member.Kill()
 }

@@ -71,9 +71,7 @@ func TestStartQuotesTheLog(t *testing.T) {
 	require.ErrorContains(t, err, "no such flag: --name=m2")
 }
 
-func TestArguments(t *testing.T) {
-	member := memberConfig{name: "m1", client: "127.0.0.1:1", peer: "127.0.0.1:2", initial: "m1=http://127.0.0.1:2"}
-	require.Contains(t, arguments("/d", member), "--data-dir=/d/data")
+func TestIsEtcd(t *testing.T) {
 	require.True(t, IsEtcd("/x/etcd-v3.7.3"))
 	require.False(t, IsEtcd("/etcd/pebbledash"))
 }
@@ -83,7 +81,8 @@ func TestRestart(t *testing.T) {
 	dir := t.TempDir()
 	bin := filepath.Join(dir, "server")
 	require.NoError(t, os.WriteFile(bin, []byte("#!/bin/sh\necho started $1; exec sleep 60\n"), 0o700))
-	s := &Server{binary: bin, member: memberConfig{name: "m1", client: "127.0.0.1:1"}, dir: dir}
+	s, err := newServer(bin, "m1", dir, Options{})
+	require.NoError(t, err)
 	starts := func() int { return strings.Count(subprocess.LogTail(filepath.Join(dir, "log")), "started --name=m1") }
 	for i := range 2 {
 		ctx, cancel := context.WithCancel(t.Context())

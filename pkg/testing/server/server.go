@@ -47,6 +47,8 @@ type Config struct {
 	Env []string
 	// OnLine is an optional callback for each line of output. If the callback blocks, the process may block too.
 	OnLine func(line []byte)
+	// BeforeStart is an optional callback that may change the command of each start.
+	BeforeStart func(cmd *exec.Cmd) error
 }
 
 func (c *Config) complete() error {
@@ -193,6 +195,9 @@ func (s *Server) HasStarted() bool { return s.current() != nil }
 // IsRunning reports whether the member has a process. It is false for nil.
 func (s *Server) IsRunning() bool { return s != nil && s.HasStarted() && !isClosed(s.Exited()) }
 
+// CheckRunning returns an error, with the end of the log, if the current process has exited.
+func (s *Server) CheckRunning() error { return s.current().CheckRunning() }
+
 func isClosed(c <-chan struct{}) bool {
 	select {
 	case <-c:
@@ -229,6 +234,11 @@ func (s *Server) launch() error {
 	cmd := exec.Command(s.cfg.Binary, s.cfg.args()...)
 	cmd.Env = s.cfg.environ()
 	cmd.Stdout = log
+	if s.cfg.BeforeStart != nil {
+		if err := s.cfg.BeforeStart(cmd); err != nil {
+			return err
+		}
+	}
 	p, err := subprocess.Start("member "+s.cfg.Name, cmd, s.cfg.LogPath)
 	if err != nil {
 		return err
