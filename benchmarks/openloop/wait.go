@@ -3,19 +3,15 @@ package openloop
 import (
 	"context"
 	"time"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // SleepUntil is like Sleep, but waits until t.
 func SleepUntil(ctx context.Context, t time.Time) error { return Sleep(ctx, time.Until(t)) }
 
-// Sleep waits for the duration d. If ctx is done first, Sleep returns context.Cause(ctx).
+// Sleep waits for the duration d. It ends early if ctx is done, and returns context.Cause(ctx).
 func Sleep(ctx context.Context, d time.Duration) error {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
+	_ = clock.Sleep(ctx, clock.Real{}, d)
+	return context.Cause(ctx)
 }

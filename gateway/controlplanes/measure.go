@@ -64,11 +64,7 @@ func (m *Meter) Run(ctx context.Context, source Source, clk clock.Clock, logger 
 				pause = max(pause, retryDelay)
 			}
 		}
-		timer := clk.NewTimer(pause)
-		select {
-		case <-timer.C():
-		case <-ctx.Done():
-			timer.Stop()
+		if clock.Sleep(ctx, clk, pause) != nil {
 			return
 		}
 	}

@@ -254,13 +254,7 @@ func readJSON(path string, v any) error {
 func randomID() uint64 { return 1 + rand.Uint64N(math.MaxInt64) }
 
 // pause waits for pollInterval.
-func pause(ctx context.Context, c clock.Clock) error {
-	select {
-	case <-ctx.Done():
-	case <-c.After(pollInterval):
-	}
-	return ctx.Err()
-}
+func pause(ctx context.Context, c clock.Clock) error { return clock.Sleep(ctx, c, pollInterval) }
 
 // reminderInterval is how often a member repeats in its log what it waits for.
 const reminderInterval = 10 * time.Second

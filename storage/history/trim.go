@@ -9,6 +9,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // retentionMargin extends the retention period, to allow for clock skew between sequencers and for the one-second
@@ -254,12 +256,8 @@ func (st *Store) Run(ctx context.Context) {
 	rescuer.Go(func() { st.runRescuer(ctx) })
 	for {
 		for !st.tryTrim(ctx) {
-			retryTimer := st.cfg.Clock.NewTimer(behindRetryDelay)
-			select {
-			case <-ctx.Done():
-				retryTimer.Stop()
+			if clock.Sleep(ctx, st.cfg.Clock, behindRetryDelay) != nil {
 				return
-			case <-retryTimer.C():
 			}
 		}
 		if err := st.JoinTables(ctx); err != nil && ctx.Err() == nil && st.Err() == nil {

@@ -6,6 +6,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // Large messages can fill the buffers of a connection for longer than an election timeout. So each connection has a
@@ -31,11 +33,7 @@ func (p *peer) keepControl(s *outbound) {
 			err := p.runControl(ctx, s)
 			p.log.Debug("a control connection to a member has ended", slog.Any("error", err))
 		}
-		timer := p.t.clock.NewTimer(pause)
-		select {
-		case <-timer.C():
-		case <-ctx.Done():
-			timer.Stop()
+		if clock.Sleep(ctx, p.t.clock, pause) != nil {
 			return
 		}
 	}

@@ -109,10 +109,9 @@ func (b *Backstop) returnMemory(ctx context.Context) {
 			b.ShrinkCaches()
 		}
 		debug.FreeOSMemory()
-		select {
-		case <-ctx.Done():
+		pause := max(returnPauseFactor*clock.Real{}.Since(began), minReturnPause)
+		if clock.Sleep(ctx, clock.Real{}, pause) != nil {
 			return
-		case <-clock.Real{}.After(max(returnPauseFactor*clock.Real{}.Since(began), minReturnPause)):
 		}
 	}
 }

@@ -32,10 +32,8 @@ func Retry(ctx context.Context, fn func(context.Context) error) error {
 		if last == nil || ctx.Err() == nil {
 			last = err
 		}
-		select {
-		case <-clock.Real{}.After(retryPause):
-		case <-ctx.Done():
-			return errors.Join(ctx.Err(), last)
+		if err := clock.Sleep(ctx, clock.Real{}, retryPause); err != nil {
+			return errors.Join(err, last)
 		}
 	}
 }

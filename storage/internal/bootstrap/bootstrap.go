@@ -203,16 +203,9 @@ func (b *bootstrap) noticeExchange(ctx context.Context) error {
 	}
 	b.cfg.Logger.Info("the data directory has changed; starting again once it is at rest")
 	for before := ""; before != now && ctx.Err() == nil; before, now = now, datadir.Fingerprint(b.cfg.Dir) {
-		b.sleep(ctx, 2*b.cfg.ElectionTimeout)
+		_ = clock.Sleep(ctx, b.cfg.Clock, 2*b.cfg.ElectionTimeout)
 	}
 	return ErrRestart
-}
-
-func (b *bootstrap) sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-b.cfg.Clock.After(d):
-	}
 }
 
 // foundTimeout is how long a new member waits for its peers to report an existing cluster. Members that start together

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
@@ -87,7 +88,7 @@ func (b *bootstrap) wait(ctx context.Context, step startup.Step) {
 	}
 	b.s.HasWaitedLong = b.s.Now.Sub(b.firstWait) >= startup.MountTimeouts*b.cfg.ElectionTimeout
 	b.s.Peers = nil
-	b.sleep(ctx, b.cfg.ElectionTimeout/2)
+	_ = clock.Sleep(ctx, b.cfg.Clock, b.cfg.ElectionTimeout/2)
 }
 
 // refuse returns the reason of a refusal. It first tells the running members a place at which an operator may permit the repair.

@@ -42,13 +42,7 @@ var wall clock.Real
 
 // sleep waits for a duration. It returns false if ctx has ended.
 func sleep(ctx context.Context, duration time.Duration) bool {
-	if duration > 0 {
-		select {
-		case <-wall.After(duration):
-		case <-ctx.Done():
-		}
-	}
-	return ctx.Err() == nil
+	return clock.Sleep(ctx, wall, duration) == nil
 }
 
 // A task tells a process about the cluster of a draw.

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/testing/server/subprocess"
 )
 
@@ -121,11 +122,7 @@ func waitFor(t *testing.T, what string, ready func() bool) {
 // pause waits before a client retries a refused request.
 func pause(ctx context.Context) { pauseFor(ctx, 100*time.Millisecond) }
 
-func pauseFor(ctx context.Context, d time.Duration) {
-	ctx, cancel := context.WithTimeout(ctx, d)
-	defer cancel()
-	<-ctx.Done()
-}
+func pauseFor(ctx context.Context, d time.Duration) { _ = clock.Sleep(ctx, clock.Real{}, d) }
 
 // now returns the current time. The rest of the package reads the clock only through it.
 func now() time.Time {

@@ -17,6 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/connect"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/shrink"
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // newMembersCommand returns the commands about members that etcdctl lacks.
@@ -95,10 +96,8 @@ func retryAloud(ctx context.Context, cmd *cobra.Command, try func() error) error
 			printed = err.Error()
 			fmt.Fprintln(cmd.ErrOrStderr(), "waiting:", printed)
 		}
-		select {
-		case <-ctx.Done():
+		if clock.Sleep(ctx, clock.Real{}, time.Second) != nil {
 			return err
-		case <-time.After(time.Second):
 		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
@@ -192,12 +193,7 @@ func (s *service) retry(ctx context.Context, request func(context.Context) error
 			return errors.Join(err, ctx.Err())
 		}
 		s.cfg.Logger.Warn("the discovery service does not answer, trying again", "error", err, "after", backoff.String())
-		timer := s.cfg.Clock.NewTimer(backoff)
-		select {
-		case <-timer.C():
-		case <-ctx.Done():
-		}
-		timer.Stop()
+		_ = clock.Sleep(ctx, s.cfg.Clock, backoff) // The next request notices that ctx has ended.
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // Events from the store are copies for one stream, and short ones are free. So at [memory.PressureHigh], the watches that
@@ -70,9 +71,7 @@ func (s *Server) followPressure() {
 		case <-s.stopped.Done():
 			return
 		}
-		select {
-		case <-s.Clock.After(pressureInterval):
-		case <-s.stopped.Done():
+		if clock.Sleep(s.stopped, s.Clock, pressureInterval) != nil {
 			return
 		}
 		hasExcess := s.shares.shed()

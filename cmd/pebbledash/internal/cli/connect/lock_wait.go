@@ -34,9 +34,7 @@ func WhileInUse[T any](ctx context.Context, stderr io.Writer, attempt func(conte
 			fmt.Fprintf(stderr, "the repository is in use; waiting up to %v for it\n", lockWait)
 		}
 		// Two processes that lock a bucket at the same moment can both fail. Random pauses separate them.
-		select {
-		case <-clk.After(pause/2 + rand.N(pause/2)):
-		case <-ctx.Done():
+		if clock.Sleep(ctx, clk, pause/2+rand.N(pause/2)) != nil {
 			return result, errors.Join(context.Cause(ctx), err)
 		}
 	}
