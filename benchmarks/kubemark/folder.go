@@ -10,11 +10,11 @@ import (
 	"path/filepath"
 	"strings"
 
-	"golang.org/x/sys/unix"
+	"github.com/pebbledash/pebbledash/pkg/flock"
 )
 
 // claimFolder creates the folder of a run. The folder is locked until the result is closed, or the process ends.
-func claimFolder(dir string) (*os.File, error) {
+func claimFolder(dir string) (*flock.Lock, error) {
 	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
 		return nil, err
 	}
@@ -23,27 +23,22 @@ func claimFolder(dir string) (*os.File, error) {
 	if err != nil && !isOld {
 		return nil, err
 	}
-	lock, err := os.Open(dir)
+	lock, err := flock.Open(dir, os.O_RDONLY, flock.Exclusive)
 	if errors.Is(err, fs.ErrPermission) {
 		return nil, fmt.Errorf("%s belongs to a run as root; add NAME=other to the make command, or, if that run has ended:\n\n%s",
 			dir, removal(dir, "sudo "))
 	}
-	if err != nil {
-		return nil, err
+	if errors.Is(err, flock.ErrLocked) {
+		return nil, fmt.Errorf("another run is using %s; end it with Ctrl-C, or add NAME=other to the make command", dir)
 	}
-	err = unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB)
-	switch {
-	case errors.Is(err, unix.EWOULDBLOCK):
-		err = fmt.Errorf("another run is using %s; end it with Ctrl-C, or add NAME=other to the make command", dir)
-	case isOld:
-		sudo := ""
-		if os.Getenv("SUDO_USER") != "" {
-			sudo = "sudo "
-		}
-		err = fmt.Errorf("an earlier run was killed or had -keep, and has left its files; delete them, and try again:\n\n%s", removal(dir, sudo))
-	default:
-		return lock, nil // The lock only improves a message, so a file system without locks will do.
+	if err != nil || !isOld {
+		return lock, err // The lock only improves a message, so a file system without locks will do.
 	}
+	sudo := ""
+	if os.Getenv("SUDO_USER") != "" {
+		sudo = "sudo "
+	}
+	err = fmt.Errorf("an earlier run was killed or had -keep, and has left its files; delete them, and try again:\n\n%s", removal(dir, sudo))
 	return nil, errors.Join(err, lock.Close())
 }
 

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/flock"
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
@@ -235,32 +236,31 @@ func (d *directory) Lock(_ context.Context, use LockPurpose) (Lock, error) {
 func (*directory) LocksExpire() bool { return false }
 
 // flocks holds the open files that are locked with flock.
-type flocks []*os.File
+type flocks []*flock.Lock
 
 // acquire opens and locks the file at path. It adds the open file to l.
 func (l *flocks) acquire(path string, exclusive bool) error {
-	lockMode := syscall.LOCK_SH
+	mode := flock.Shared
 	flags := os.O_RDONLY | os.O_CREATE
 	if exclusive {
-		lockMode = syscall.LOCK_EX
+		mode = flock.Exclusive
 		flags = os.O_RDWR | os.O_CREATE
 	}
-	f, err := os.OpenFile(path, flags, 0o600)
+	f, err := flock.Open(path, flags, mode)
 	if !exclusive && (errors.Is(err, syscall.EROFS) || errors.Is(err, fs.ErrPermission)) {
 		// The repository is read-only. If the lock file cannot be opened at all, continue without a lock.
-		if f, err = os.Open(path); err != nil {
+		if f, err = flock.Open(path, os.O_RDONLY, mode); err != nil && !errors.Is(err, flock.ErrLocked) {
 			return nil
 		}
+	}
+	if errors.Is(err, flock.ErrLocked) {
+		return fmt.Errorf("%w: another process has locked %s; try again when it is done", ErrInUse, path)
 	}
 	if err != nil {
 		return err
 	}
 	*l = append(*l, f)
-	err = syscall.Flock(int(f.Fd()), lockMode|syscall.LOCK_NB)
-	if errors.Is(err, syscall.EWOULDBLOCK) {
-		return fmt.Errorf("%w: another process has locked %s; try again when it is done", ErrInUse, path)
-	}
-	return err
+	return f.Err()
 }
 
 func (*flocks) Err() error { return nil }

@@ -9,10 +9,14 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/pebbledash/pebbledash/pkg/flock"
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
 const scratchPrefix = "pebbledash-scratch-"
+
+// dirFlags open a directory, but no link to one.
+const dirFlags = os.O_RDONLY | syscall.O_DIRECTORY | syscall.O_NOFOLLOW
 
 // WithScratch calls fn with a private temporary directory in parent, or in $TMPDIR if parent is empty. Its files are
 // encrypted with keys that only this process has. It first removes the directories that killed processes have left there.
@@ -24,7 +28,7 @@ func WithScratch(parent string, fn func(Scratch) error) error {
 		return fmt.Errorf("--scratch-dir: %w", err)
 	}
 	// If the file system has no locks, removeAbandoned gets none either, and leaves the directory alone.
-	if lock, err := lockDir(dir, syscall.LOCK_EX); err == nil {
+	if lock, err := flock.Open(dir, dirFlags, flock.AwaitExclusive); err == nil {
 		defer func() { _ = lock.Close() }()
 	}
 	err = fn(Scratch{FS: engine.NewEphemeralFS(engine.OSFS()), Dir: filepath.Join(dir, "state"), Progress: func(int64) {}})
@@ -40,23 +44,12 @@ func removeAbandoned(parent string) {
 			continue
 		}
 		dir := filepath.Join(parent, e.Name())
-		if lock, err := lockDir(dir, syscall.LOCK_EX|syscall.LOCK_NB); err == nil {
+		if lock, err := flock.Open(dir, dirFlags, flock.Exclusive); err == nil {
 			// Spare a directory without a restore. Its owner may be about to lock it.
-			if _, err := os.Stat(filepath.Join(dir, "state")); err == nil {
+			if _, err := os.Stat(filepath.Join(dir, "state")); err == nil && lock.Err() == nil {
 				_ = os.RemoveAll(dir)
 			}
 			_ = lock.Close()
 		}
 	}
-}
-
-func lockDir(dir string, how int) (*os.File, error) {
-	f, err := os.OpenFile(dir, os.O_RDONLY|syscall.O_DIRECTORY|syscall.O_NOFOLLOW, 0)
-	if err != nil {
-		return nil, err
-	}
-	if err := syscall.Flock(int(f.Fd()), how); err != nil {
-		return nil, errors.Join(err, f.Close())
-	}
-	return f, nil
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/flock"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/etcddir"
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
@@ -148,19 +149,15 @@ func (f Folder) isSealed() bool { return exists(etcddir.SealPath(f.walDir())) }
 
 // lock keeps other processes from converting or reverting. It creates no file.
 func (f Folder) lock() (unlock func(), err error) {
-	dir, err := os.Open(f.path())
+	// Go on if the file system has no locks.
+	dir, err := flock.Open(f.path(), os.O_RDONLY, flock.Exclusive)
+	if errors.Is(err, flock.ErrLocked) {
+		return nil, fmt.Errorf("%w: another process is converting %s", member.ErrLocked, f.DataDir)
+	}
 	if err != nil {
 		return nil, err
 	}
-	// Ignore other errors, because some network file systems cannot lock a directory.
-	if errors.Is(syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB), syscall.EWOULDBLOCK) {
-		return nil, errors.Join(fmt.Errorf("%w: another process is converting %s", member.ErrLocked, f.DataDir), dir.Close())
-	}
-	// Closing is not enough: a forked process shares the lock until its exec.
-	return func() {
-		_ = syscall.Flock(int(dir.Fd()), syscall.LOCK_UN)
-		_ = dir.Close()
-	}, nil
+	return func() { _ = dir.Close() }, nil
 }
 
 // steps runs the functions in order, until one fails.

@@ -15,6 +15,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pebbledash/pebbledash/pkg/flock"
 )
 
 const (
@@ -45,7 +47,7 @@ const (
 // Names and addresses include a slot number. A file lock reserves the slot for this network.
 type network struct {
 	slot int
-	lock *os.File
+	lock *flock.Lock
 	size int // number of members
 }
 
@@ -104,15 +106,16 @@ func newNetwork(t *testing.T, size int) *network {
 // reserve locks a free slot. The kernel releases the lock when this process exits.
 func (n *network) reserve() error {
 	for n.slot = range slots {
-		lock, err := os.OpenFile(filepath.Join(os.TempDir(), fmt.Sprintf("pebbledash-faults-%d.lock", n.slot)), os.O_CREATE|os.O_RDWR, 0o600)
+		path := filepath.Join(os.TempDir(), fmt.Sprintf("pebbledash-faults-%d.lock", n.slot))
+		lock, err := flock.Open(path, os.O_CREATE|os.O_RDWR, flock.Exclusive)
+		if errors.Is(err, flock.ErrLocked) {
+			continue
+		}
 		if err != nil {
 			return err
 		}
-		if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err == nil {
-			n.lock = lock
-			return nil
-		}
-		_ = lock.Close()
+		n.lock = lock
+		return lock.Err()
 	}
 	return fmt.Errorf("all %d networks are in use", slots)
 }

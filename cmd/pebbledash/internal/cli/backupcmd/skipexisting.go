@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/pkg/flock"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
@@ -101,17 +102,15 @@ func EmptyAndLock(staging string) (unlock func(), err error) {
 	if err := os.MkdirAll(staging, 0o700); err != nil {
 		return nil, err
 	}
-	dir, err := os.OpenFile(staging, os.O_RDONLY|syscall.O_NOFOLLOW, 0) // Never empty the target of a link.
+	// Go on if the file system has no locks.
+	dir, err := flock.Open(staging, os.O_RDONLY|syscall.O_NOFOLLOW, flock.Exclusive) // Never empty the target of a link.
+	if errors.Is(err, flock.ErrLocked) {
+		return nil, fmt.Errorf("another restore is writing to %s", staging)
+	}
 	if err != nil {
 		return nil, err
 	}
 	unlock = func() { _ = dir.Close() }
-	// Fail only if another restore holds the lock. Ignore other errors, because some network file systems cannot lock a
-	// directory.
-	if errors.Is(syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB), syscall.EWOULDBLOCK) {
-		unlock()
-		return nil, fmt.Errorf("another restore is writing to %s", staging)
-	}
 	names, err := dir.Readdirnames(0)
 	for _, name := range names {
 		err = errors.Join(err, os.RemoveAll(filepath.Join(staging, name)))
