@@ -111,7 +111,7 @@ func writeNotes(dataDir string, notes mirrorNotes) error {
 	if err != nil {
 		return err
 	}
-	return etcddir.WriteFile(filepath.Join(dataDir, notesName), append(text, '\n'))
+	return engine.ReplacePrivateFile(filepath.Join(dataDir, notesName), append(text, '\n'))
 }
 
 // checkUnused returns an error if a directory that is no mirror's holds files of etcd or of a member.

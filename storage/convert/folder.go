@@ -237,7 +237,7 @@ func writeJSON(path string, v any) error {
 	if err := makeDir(filepath.Dir(path)); err != nil {
 		return err
 	}
-	return etcddir.WriteFile(path, content)
+	return engine.ReplacePrivateFile(path, content)
 }
 
 func readJSON(path string, v any) error {

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/etcddir"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
@@ -35,7 +36,7 @@ func (f Folder) installOurs() error {
 				return f.move(snap, to)
 			}
 		},
-		func() error { return etcddir.WriteFile(snap, nil) },
+		func() error { return engine.ReplacePrivateFile(snap, nil) },
 		func() error { return f.moveLogAside(aside) },
 		func() error {
 			return eachName(f.path(convertedName, member.FolderName), func(path, name string) error {
@@ -133,7 +134,7 @@ func (f Folder) installEtcdLog() error {
 		if err != nil {
 			return err
 		}
-		return etcddir.WriteFile(filepath.Join(f.walDir(), name), content)
+		return engine.ReplacePrivateFile(filepath.Join(f.walDir(), name), content)
 	})
 }
 

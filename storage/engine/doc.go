@@ -41,6 +41,7 @@
 //
 //	gatedfs.go  GatedFS, which asks before each change of a directory
 //	fs.go           the file system interface, free space, directory syncs, and file systems for tests
+//	durable.go      replacing and removing a small file durably
 //	ephemeralfs.go  the file system that encrypts temporary files with keys in memory
 //	unnamedfs.go    the file system whose files a killed process leaves empty
 //	unnamed_linux.go  files without a name; unnamed_other.go has none

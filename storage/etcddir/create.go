@@ -49,14 +49,14 @@ func Create(memberDir string, clusterID, memberID uint64, members []snapshot.Mem
 	}
 	metadata := appendNumber(appendNumber(appendData(nil, 1, conf), 2, firstIndex), 3, firstTerm)
 	snap := appendData(appendData(nil, 1, store), 2, metadata) // raftpb.Snapshot
-	if err := WriteFile(filepath.Join(memberDir, SnapName, fmt.Sprintf(snapFileFormat, firstTerm, firstIndex)),
+	if err := engine.ReplacePrivateFile(filepath.Join(memberDir, SnapName, fmt.Sprintf(snapFileFormat, firstTerm, firstIndex)),
 		appendData(numbers(uint64(checksum(0, snap))), 2, snap)); err != nil {
 		return err
 	}
 	if err := os.MkdirAll(filepath.Join(memberDir, WALName), 0o700); err != nil {
 		return err
 	}
-	if err := WriteFile(filepath.Join(memberDir, WALName, fmt.Sprintf(logFileFormat, 0, 0)), log); err != nil {
+	if err := engine.ReplacePrivateFile(filepath.Join(memberDir, WALName, fmt.Sprintf(logFileFormat, 0, 0)), log); err != nil {
 		return err
 	}
 	return engine.SyncDir(engine.OSFS(), memberDir)

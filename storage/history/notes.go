@@ -44,18 +44,5 @@ func (c *Config) writeNote(name string, content any) error {
 		return err
 	}
 	path := c.FS.PathJoin(c.Dir, name)
-	file, err := c.FS.Create(path+".tmp", "pebbledash-history")
-	if err != nil {
-		return err
-	}
-	if _, err = file.Write(append(text, '\n')); err == nil {
-		err = file.Sync()
-	}
-	if err := errors.Join(err, file.Close()); err != nil {
-		return err
-	}
-	if err := c.FS.Rename(path+".tmp", path); err != nil {
-		return err
-	}
-	return engine.SyncDir(c.FS, c.Dir)
+	return engine.ReplaceFile(c.FS, path, path+".tmp", append(text, '\n'))
 }

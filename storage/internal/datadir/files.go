@@ -114,13 +114,7 @@ func cantSync(err error) bool {
 func (d *Dir) replaceFile(name string, content []byte) error {
 	d.replaceMu.Lock()
 	defer d.replaceMu.Unlock()
-	if err := d.WriteFile(tempName, content, true); err != nil {
-		return err
-	}
-	if err := d.fs.Rename(d.Path(tempName), d.Path(name)); err != nil {
-		return err
-	}
-	return engine.SyncDir(d.fs, d.dir)
+	return engine.ReplaceFile(d.fs, d.Path(name), d.Path(tempName), content)
 }
 
 // WriteFile writes a file in place. It does not sync the directory.

@@ -24,8 +24,5 @@ func (d *Dir) RecordForced(isForced bool) error {
 	if isForced {
 		return d.replaceFile(forcedName, nil)
 	}
-	if err := d.fs.Remove(d.Path(forcedName)); err != nil {
-		return err
-	}
-	return engine.SyncDir(d.fs, d.dir)
+	return engine.RemoveFile(d.fs, d.Path(forcedName))
 }

@@ -83,10 +83,7 @@ func (d *Dir) dropOriginal(names []string) error {
 	from := d.innerLogDir()
 	// A link may lead to the log of another member, of whose directory this one is a copy.
 	if _, err := os.Readlink(from); err == nil {
-		if err := d.fs.Remove(from); err != nil {
-			return err
-		}
-		return engine.SyncDir(d.fs, d.dir)
+		return engine.RemoveFile(d.fs, from)
 	}
 	for _, name := range names {
 		if err := d.fs.Remove(d.fs.PathJoin(from, name)); err != nil {

@@ -47,8 +47,5 @@ func (d *Dir) ReadRaise() (floor int64, isRequested bool, err error) {
 
 // DropRaise durably removes the note of RequestRaise.
 func (d *Dir) DropRaise() error {
-	if err := d.fs.Remove(d.Path(raiseName)); err != nil {
-		return err
-	}
-	return engine.SyncDir(d.fs, d.dir)
+	return engine.RemoveFile(d.fs, d.Path(raiseName))
 }

@@ -232,8 +232,5 @@ func Fingerprint(cfg Config) string {
 
 // DropRequest durably deletes the file RECOVER.
 func (d *Dir) DropRequest() error {
-	if err := d.fs.Remove(d.outer().Path(RequestName)); err != nil {
-		return err
-	}
-	return engine.SyncDir(d.fs, d.flagDir())
+	return engine.RemoveFile(d.fs, d.outer().Path(RequestName))
 }
