@@ -5,7 +5,6 @@ package main
 import (
 	"crypto/tls"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"net/http/httputil"
@@ -62,29 +61,6 @@ func inheritListeners() (*listeners, error) {
 		}
 	}
 	return l, nil
-}
-
-// forward passes the listener's connections to a server, until the listener is closed. It calls serverURL for each
-// connection. TLS passes through unchanged.
-func forward(listener net.Listener, serverURL func() string) {
-	for {
-		outside, err := listener.Accept()
-		if err != nil {
-			return
-		}
-		go func() {
-			defer outside.Close()
-			inside, err := net.Dial("tcp", strings.TrimPrefix(serverURL(), "https://"))
-			if err != nil {
-				return
-			}
-			go func() {
-				defer inside.Close()
-				_, _ = io.Copy(inside, outside)
-			}()
-			_, _ = io.Copy(outside, inside)
-		}()
-	}
 }
 
 const consolePath = "/console/"

@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/pkg/testing/tcpproxy"
 )
 
 func anEcho(t *testing.T) *httptest.Server {
@@ -24,7 +26,7 @@ func TestForward(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer listener.Close()
-	go forward(listener, func() string { return server.URL })
+	go tcpproxy.Serve(listener, func() string { return server.URL })
 	resp, err := server.Client().Get("https://" + listener.Addr().String() + "/hello")
 	require.NoError(t, err)
 	defer resp.Body.Close()

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 
 	"github.com/pebbledash/pebbledash/pkg/testing/certs"
+	"github.com/pebbledash/pebbledash/pkg/testing/tcpproxy"
 )
 
 // The names of manifests/operators/apiservice.yaml.
@@ -57,7 +58,7 @@ func (c *cluster) serveOperators(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	go forward(listener, func() string { return memberURL(operatorsPort, c.store.healthyMember(ctx)) })
+	go tcpproxy.Serve(listener, func() string { return memberURL(operatorsPort, c.store.healthyMember(ctx)) })
 	ca, err := os.ReadFile(c.creds.Path("ca.crt"))
 	if err != nil {
 		return err

@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"github.com/pebbledash/pebbledash/pkg/testing/tcpproxy"
 )
 
 // serveUser opens the cluster to the user until ctx is done, and measures what the store costs meanwhile.
@@ -110,7 +112,7 @@ In another terminal:
 func (t *turn) open(ctx context.Context) (string, error) {
 	c := t.cluster
 	l := t.plan.listeners
-	go forward(l.api, func() string { return apiURL })
+	go tcpproxy.Serve(l.api, func() string { return apiURL })
 	kubeconfig, err := c.creds.Kubeconfig("admin", "https://"+l.api.Addr().String(), c.token)
 	if err != nil {
 		return "", err
@@ -119,7 +121,7 @@ func (t *turn) open(ctx context.Context) (string, error) {
 	// kubectl is usually beside kube-apiserver.
 	env += addToPath(filepath.Dir(t.plan.binaries["kube-apiserver"]))
 	if c.store.name != storeExternal {
-		go forward(l.store, func() string { return c.store.urls[c.store.healthyMember(ctx)] })
+		go tcpproxy.Serve(l.store, func() string { return c.store.urls[c.store.healthyMember(ctx)] })
 		env += export("ETCDCTL_ENDPOINTS", "https://"+l.store.Addr().String()) + export("ETCDCTL_CACERT", c.creds.Path("ca.crt")) +
 			export("ETCDCTL_CERT", c.creds.Path("store.crt")) + export("ETCDCTL_KEY", c.creds.Path("store.key"))
 	}
@@ -129,7 +131,7 @@ func (t *turn) open(ctx context.Context) (string, error) {
 		command := shellQuote(t.plan.binaries[storePebbledash])
 		undo = operatorsText + undoText
 		if c.mirror != nil {
-			go forward(l.mirror, mirrorURL)
+			go tcpproxy.Serve(l.mirror, mirrorURL)
 			operators = operatorsAddress(mirrorIndex)
 			// etcdctl still talks to etcd.
 			command = "ETCDCTL_ENDPOINTS=https://" + l.mirror.Addr().String() + " " + command

@@ -176,7 +176,7 @@ func TestConnectionBreaksDuringAsyncCalls(t *testing.T) {
 	b := start(t, 2, &handler{}, forwardCallsTo(came))
 	a := start(t, 1, &handler{}, func(c *peer.Config) { answers = collectAnswers(c) })
 	p := newProxy(t, b)
-	a.SetPeer(2, []string{p.url})
+	a.SetPeer(2, []string{p.URL()})
 	a.expect(t, "connected 2")
 	a.CallAsync(2, asyncCalls(10))
 	var incoming []*peer.Incoming

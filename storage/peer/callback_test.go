@@ -22,7 +22,7 @@ func oneWayPair(t *testing.T, h *handler, change ...func(*peer.Config)) (a, b *n
 	b = start(t, 2, h, unhurried)
 	p = newProxy(t, a)
 	a.SetPeer(2, []string{"unix://nowhere:1"})
-	b.SetPeer(1, []string{p.url})
+	b.SetPeer(1, []string{p.URL()})
 	a.expect(t, "connected 2")
 	b.expect(t, "connected 1")
 	return a, b, p
@@ -68,12 +68,10 @@ func TestCallbackCarriesSnapshots(t *testing.T) {
 
 func TestBrokenCallbackDoesNotReportLost(t *testing.T) {
 	a, _, p := oneWayPair(t, &handler{}, func(c *peer.Config) { c.RedialMax = time.Hour })
-	p.refuse(true)
+	p.Refuse(true)
 	p.cut()
-	for range 3 {
-		receive(t, p.refused)
-	}
-	p.refuse(false)
+	p.awaitRefusals(t, 3)
+	p.Refuse(false)
 	a.expect(t, "connected 2")
 }
 

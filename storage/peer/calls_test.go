@@ -197,7 +197,7 @@ func TestTooManyBytesOfReplies(t *testing.T) {
 		c.MaxCallBytes = 20 << 20
 	})
 	p := newProxy(t, b)
-	a.SetPeer(2, []string{p.url})
+	a.SetPeer(2, []string{p.URL()})
 	a.expect(t, "connected 2")
 	results := make(chan error, 20)
 	p.holdBackward(true)
@@ -248,7 +248,7 @@ func TestConnectionBreaksDuringCalls(t *testing.T) {
 	a := start(t, 1, &handler{})
 	b := start(t, 2, &handler{call: w.call})
 	p := newProxy(t, b)
-	a.SetPeer(2, []string{p.url})
+	a.SetPeer(2, []string{p.URL()})
 	a.expect(t, "connected 2")
 	results := make(chan error, 10)
 	for range cap(results) {

@@ -47,7 +47,7 @@ func testRandomConnectionBreaks(t *testing.T, rng *rand.Rand) {
 		},
 	})
 	p := newProxy(t, b)
-	a.SetPeer(2, []string{p.url})
+	a.SetPeer(2, []string{p.URL()})
 	a.expect(t, "connected 2")
 
 	stop := make(chan struct{})
@@ -142,7 +142,7 @@ func TestCloseLeaksNoGoroutines(t *testing.T) {
 	a := start(t, 1, h())
 	b := start(t, 2, h())
 	p := newProxy(t, b)
-	a.SetPeer(2, []string{p.url})
+	a.SetPeer(2, []string{p.URL()})
 	b.SetPeer(1, []string{a.url})
 	a.SetPeer(3, []string{"http://127.0.0.1:1"})
 	a.expect(t, "connected 2")

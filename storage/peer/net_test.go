@@ -13,7 +13,6 @@ import (
 	"math/big"
 	"net"
 	"runtime"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -23,6 +22,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/testing/ports"
+	"github.com/pebbledash/pebbledash/pkg/testing/tcpproxy"
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
@@ -190,128 +190,59 @@ func (n *node) metricSum(tb testing.TB, name string) float64 {
 	return sum
 }
 
-// proxy forwards connections between two members. It can cut them, delay their data, and refuse new connections.
+// proxy forwards connections between two members. It can also delay their data, or cut them after some bytes.
 type proxy struct {
-	l   net.Listener
-	to  string
-	url string
+	*tcpproxy.Proxy
 
-	mu    sync.Mutex
-	conns map[net.Conn]struct{}
+	mu sync.Mutex
 	// forwardGate controls the data from the dialing side. backwardGate controls the data in the other direction. Data
 	// waits until the gate's channel is closed.
 	forwardGate, backwardGate chan struct{}
 	// cutAfter is the number of bytes that the dialing side may still send before the proxy cuts all connections.
 	// 0 means no limit.
 	cutAfter int64
-	refusing bool
-	refused  chan struct{} // Buffer of one. Signaled on each refusal.
 }
 
 func newProxy(tb testing.TB, to *node) *proxy {
 	tb.Helper()
-	l, err := ports.Listen()
-	require.NoError(tb, err)
-	p := &proxy{
-		l: l, to: strings.TrimPrefix(to.url, "http://"), url: "http://" + l.Addr().String(),
-		conns: map[net.Conn]struct{}{}, refused: make(chan struct{}, 1), forwardGate: make(chan struct{}), backwardGate: make(chan struct{}),
-	}
-	close(p.forwardGate)
-	close(p.backwardGate)
-	var running sync.WaitGroup
-	running.Go(func() {
-		for {
-			c, err := l.Accept()
-			if err != nil {
-				return
-			}
-			running.Go(func() { p.serveConn(c) })
-		}
-	})
-	tb.Cleanup(func() {
-		p.hold(false)
-		_ = l.Close()
-		p.cut()
-		running.Wait()
-	})
+	p := &proxy{forwardGate: make(chan struct{}), backwardGate: make(chan struct{})}
+	p.hold(false)
+	p.Proxy = tcpproxy.New(tb, tcpproxy.Config{Target: to.url, OnPiece: p.pass})
+	tb.Cleanup(func() { p.hold(false) })
 	return p
 }
 
-func (p *proxy) serveConn(c net.Conn) {
-	defer c.Close()
-	d, err := net.Dial("tcp", p.to) //nolint:noctx // Tests need no context.
-	if err != nil {
-		return
-	}
-	defer d.Close()
+// pass waits at a gate, so a paused proxy also delays closing the connection.
+func (p *proxy) pass(piece tcpproxy.Piece) bool {
 	p.mu.Lock()
-	p.conns[c] = struct{}{}
-	p.conns[d] = struct{}{}
-	refusing := p.refusing
+	gate := p.backwardGate
+	isCut := false
+	if !piece.IsReply {
+		gate = p.forwardGate
+		if p.cutAfter > 0 {
+			p.cutAfter -= piece.Bytes
+			isCut = p.cutAfter <= 0
+		}
+	}
 	p.mu.Unlock()
-	if refusing {
-		select {
-		case p.refused <- struct{}{}:
-		default:
-		}
-		return
+	if isCut {
+		p.cut()
+		return false
 	}
-	var both sync.WaitGroup
-	both.Go(func() { p.copy(d, c, true) })
-	both.Go(func() { p.copy(c, d, false) })
-	both.Wait()
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	delete(p.conns, c)
-	delete(p.conns, d)
+	<-gate
+	return true
 }
 
-func (p *proxy) copy(to, from net.Conn, there bool) {
-	defer to.Close()
-	defer from.Close()
-	buf := make([]byte, 16<<10)
-	for {
-		n, err := from.Read(buf)
-		p.mu.Lock()
-		held := p.backwardGate
-		cut := false
-		if there {
-			held = p.forwardGate
-			if p.cutAfter > 0 {
-				p.cutAfter -= int64(n)
-				cut = p.cutAfter <= 0
-			}
-		}
-		p.mu.Unlock()
-		if cut {
-			p.cut()
-			return
-		}
-		<-held // Wait before checking err, so that a paused proxy also delays closing the connection.
-		if err != nil {
-			return
-		}
-		if _, err := to.Write(buf[:n]); err != nil {
-			return
-		}
-	}
-}
-
-// cut breaks all connections.
+// cut breaks all connections, and forgets the limit of cutAfterBytes.
 func (p *proxy) cut() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.cutAfter = 0
-	for c := range p.conns {
-		_ = c.Close()
-	}
+	p.cutAfterBytes(0)
+	p.Cut()
 }
 
-// refuse sets whether new connections are closed at once.
-func (p *proxy) refuse(on bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.refusing = on
+// awaitRefusals waits until the proxy has refused n connections in all.
+func (p *proxy) awaitRefusals(t *testing.T, n int) {
+	t.Helper()
+	require.Eventually(t, func() bool { return p.NumRefused() >= n }, time.Minute, time.Millisecond)
 }
 
 // cutAfterBytes breaks all connections once the dialing side has sent the given number of additional bytes.

@@ -134,7 +134,7 @@ func TestAbortedSnapshotIsNotEOF(t *testing.T) {
 		},
 	})
 	p := newProxy(t, b)
-	a.SetPeer(2, []string{p.url})
+	a.SetPeer(2, []string{p.URL()})
 	a.expect(t, "connected 2")
 
 	broken := errors.New("cannot read on")

@@ -185,7 +185,7 @@ func TestNoticesCoalesceOnBlockedConnection(t *testing.T) {
 	a := start(t, 1, &handler{})
 	b := start(t, 2, &handler{notice: func(_ uint64, p []byte) { notices <- string(p[:4]) }})
 	p := newProxy(t, b)
-	a.SetPeer(2, []string{p.url})
+	a.SetPeer(2, []string{p.URL()})
 	a.expect(t, "connected 2")
 	p.hold(true)
 	fill(a, 2)
@@ -213,11 +213,11 @@ func TestNoticesCoalesceOnBlockedConnection(t *testing.T) {
 
 	// If a notice is queued while there is no connection, the next connection carries it.
 	a.await(t, "connected 2")
-	p.refuse(true)
+	p.Refuse(true)
 	p.cut()
 	eventually(t, func() bool { return !a.Connected(2) })
 	a.Notify(2, []byte("kept"))
-	p.refuse(false)
+	p.Refuse(false)
 	require.Equal(t, "kept", receive(t, notices))
 }
 
@@ -253,7 +253,7 @@ func TestStalledMemberDoesNotBlockOthers(t *testing.T) {
 	b := start(t, 2, &handler{})
 	c := start(t, 3, &handler{raft: func(_ uint64, group uint16, _ []byte) { got <- group }})
 	p := newProxy(t, b)
-	a.SetPeer(2, []string{p.url})
+	a.SetPeer(2, []string{p.URL()})
 	a.expect(t, "connected 2")
 	connect(t, a, c)
 	p.hold(true)
@@ -298,7 +298,7 @@ func TestSilentConnectionTimesOut(t *testing.T) {
 	a := start(t, 1, &handler{}, func(cfg *peer.Config) { cfg.Clock = c })
 	b := start(t, 2, &handler{call: w.call}, func(cfg *peer.Config) { cfg.PingInterval = 50 * time.Millisecond })
 	p := newProxy(t, b)
-	a.SetPeer(2, []string{p.url})
+	a.SetPeer(2, []string{p.URL()})
 	a.expect(t, "connected 2")
 	result := make(chan error, 1)
 	go func() {
@@ -444,7 +444,7 @@ func TestBrokenConnectionDoesNotReportLost(t *testing.T) {
 	a := start(t, 1, &handler{})
 	b := start(t, 2, &handler{})
 	p := newProxy(t, b)
-	a.SetPeer(2, []string{p.url})
+	a.SetPeer(2, []string{p.URL()})
 	a.expect(t, "connected 2")
 	for range 3 {
 		p.cut()
@@ -455,13 +455,11 @@ func TestBrokenConnectionDoesNotReportLost(t *testing.T) {
 	// A member must not be reported as lost if only some of its URLs refuse connections.
 	nowhere := start(t, 9, &handler{})
 	nowhere.Close()
-	a.SetPeer(2, []string{nowhere.url, p.url, nowhere.url})
-	p.refuse(true)
+	a.SetPeer(2, []string{nowhere.url, p.URL(), nowhere.url})
+	p.Refuse(true)
 	p.cut()
-	for range 3 {
-		receive(t, p.refused)
-	}
-	p.refuse(false)
+	p.awaitRefusals(t, 3)
+	p.Refuse(false)
 	a.expect(t, "connected 2")
 }
 
@@ -479,7 +477,7 @@ func TestUnusableAndChangedURLs(t *testing.T) {
 	a.expect(t, "connected 2")
 	// When a peer's URLs change, the connection stays open and the call in flight completes.
 	p := newProxy(t, b)
-	moved <- p.url
+	moved <- p.URL()
 	_, err := a.Call(t.Context(), 2, 1, nil)
 	require.NoError(t, err)
 	require.Empty(t, a.h.events)

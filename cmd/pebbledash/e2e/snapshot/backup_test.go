@@ -8,13 +8,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"sync"
 	"testing"
 
@@ -22,6 +19,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
+	"github.com/pebbledash/pebbledash/pkg/testing/tcpproxy"
 )
 
 // report is the output of "backup create -w json".
@@ -330,41 +328,20 @@ func TestBackupIsIncremental(t *testing.T) {
 	stop(t, restored)
 }
 
-// stallingProxy is a proxy that stops forwarding after a given number of bytes from the server.
-type stallingProxy struct {
-	net.Listener
-	// stalled is closed when forwarding has stopped.
-	stalled chan struct{}
-}
-
-func newStallingProxy(t *testing.T, to string, most int64) *stallingProxy {
+// newStallingProxy starts a proxy that stops reading from the server after maxBytes. It then closes stalled.
+func newStallingProxy(t *testing.T, to string, maxBytes int64) (url string, stalled <-chan struct{}) {
 	t.Helper()
-	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	proxy := &stallingProxy{l, make(chan struct{})}
-	t.Cleanup(func() { _ = l.Close() })
-	go func() {
-		in, err := l.Accept()
-		if err != nil {
-			return
+	reached, stall := context.WithCancel(t.Context())
+	t.Cleanup(stall)
+	proxy := tcpproxy.New(t, tcpproxy.Config{Target: to, OnPiece: func(p tcpproxy.Piece) bool {
+		if !p.IsReply || p.TotalBytes <= maxBytes {
+			return true
 		}
-		out, err := new(net.Dialer).DialContext(t.Context(), "tcp", strings.TrimPrefix(to, "http://"))
-		if err != nil {
-			_ = in.Close()
-			return
-		}
-		go func() {
-			_, _ = io.Copy(out, in)
-			_ = out.Close()
-		}()
-		_, _ = io.CopyN(in, out, most)
-		close(proxy.stalled)
-		// Keep the connections open until the test ends, without reading from the server.
+		stall()
 		<-t.Context().Done()
-		_ = in.Close()
-		_ = out.Close()
-	}()
-	return proxy
+		return false
+	}})
+	return proxy.URL(), reached.Done()
 }
 
 // TestBackupKilled kills the backup command in the middle of a backup, and then does the same to the server.
@@ -384,14 +361,14 @@ func TestBackupKilled(t *testing.T) {
 	fillLarge(t, c, 20)
 
 	create := func() (*exec.Cmd, *bytes.Buffer) {
-		proxy := newStallingProxy(t, urls[0].client, 5<<20)
+		proxy, stalled := newStallingProxy(t, urls[0].client, 5<<20)
 		cmd := exec.CommandContext(t.Context(), binary, "backup", "create",
-			"--endpoints=http://"+proxy.Addr().String(), "--repository="+repository, "--full")
+			"--endpoints="+proxy, "--repository="+repository, "--full")
 		var out bytes.Buffer
 		cmd.Stdout = &out
 		cmd.Stderr = &out
 		require.NoError(t, cmd.Start())
-		<-proxy.stalled
+		<-stalled
 		return cmd, &out
 	}
 	names := func(dir string) []string {
