@@ -6,11 +6,8 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
-	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
 
 	"github.com/pebbledash/pebbledash/pkg/testing/certs"
@@ -84,20 +81,4 @@ func url(isTLS bool, address string) string {
 		return "https://" + address
 	}
 	return "http://" + address
-}
-
-// limitMemory makes cmd run in a new cgroup. The caller must remove the cgroup's directory when the process has ended.
-func limitMemory(cmd *exec.Cmd, bytes int64) (cgroup string, err error) {
-	root := "/sys/fs/cgroup/memory"
-	file := "memory.limit_in_bytes"
-	if _, err := os.Stat(filepath.Join(root, file)); err != nil {
-		root = "/sys/fs/cgroup"
-		file = "memory.max"
-	}
-	if cgroup, err = os.MkdirTemp(root, "benchmarks-"); err != nil {
-		return "", fmt.Errorf("cannot make a cgroup; run as root, or without a memory limit: %w", err)
-	}
-	cmd.Path = "/bin/sh"
-	cmd.Args = append([]string{"sh", "-c", `echo $$ >"$0/cgroup.procs" && exec "$@"`, cgroup}, cmd.Args...)
-	return cgroup, os.WriteFile(filepath.Join(cgroup, file), strconv.AppendInt(nil, bytes, 10), 0o600)
 }

@@ -23,6 +23,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/pebbledash/pebbledash/pkg/testing/cgroup"
 	"github.com/pebbledash/pebbledash/pkg/testing/ports"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
@@ -44,8 +45,8 @@ type Server struct {
 
 	cmd    *exec.Cmd
 	dir    string
-	cgroup string // the directory of the cgroup that limits the memory, if any
-	killed bool   // set by Kill, until the server is started again
+	limit  *cgroup.MemoryLimit // nil without a limit of memory
+	killed bool                // set by Kill, until the server is started again
 }
 
 // newServer returns a server that has not started. Its data and its log are in dir.
@@ -62,7 +63,7 @@ func newServer(binary, name, dir string, o Options) (*Server, error) {
 	return s, err
 }
 
-func (s *Server) prepare(cmd *exec.Cmd) (err error) {
+func (s *Server) prepare(cmd *exec.Cmd) error {
 	s.cmd = cmd
 	cmd.Dir = s.dir
 	// Let the server write its log to the file. A pipe would make it wait for this busy process.
@@ -70,11 +71,26 @@ func (s *Server) prepare(cmd *exec.Cmd) (err error) {
 	if s.isMirror {
 		cmd.Args = slices.Insert(cmd.Args, 1, "mirror")
 	}
-	if limit := s.options.MemoryBytes; limit > 0 {
-		s.cgroup, err = limitMemory(cmd, limit)
+	if s.options.MemoryBytes > 0 {
+		return s.limitMemory(cmd)
 	}
-	return err
+	return nil
 }
+
+// limitMemory makes cmd run in a new control group.
+func (s *Server) limitMemory(cmd *exec.Cmd) (err error) {
+	if s.limit, err = cgroup.NewMemoryLimit("benchmarks-", s.options.MemoryBytes); err != nil {
+		return err
+	}
+	program := cmd.Path
+	if cmd.Path, err = filepath.Abs(filepath.Join(s.dir, "limited")); err != nil {
+		return err
+	}
+	return s.limit.WriteScript(cmd.Path, program)
+}
+
+// removeLimit removes the control group of a server that has exited.
+func (s *Server) removeLimit() { _ = s.limit.Remove() }
 
 // Start starts the server, and returns once the server responds. The server keeps any data from earlier runs, and
 // appends its output to s.dir/log.
@@ -196,7 +212,7 @@ func (s *Server) Stop() error {
 	if s.killed {
 		return nil
 	}
-	defer os.Remove(s.cgroup)
+	defer s.removeLimit()
 	if err := s.CheckRunning(); err != nil {
 		return err
 	}
@@ -206,7 +222,7 @@ func (s *Server) Stop() error {
 
 // Kill kills the server and waits for it to exit. A later Stop does nothing.
 func (s *Server) Kill() error {
-	defer os.Remove(s.cgroup)
+	defer s.removeLimit()
 	s.killed = true
 	return s.member.Kill()
 }

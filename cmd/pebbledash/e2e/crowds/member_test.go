@@ -10,9 +10,9 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
+	"github.com/pebbledash/pebbledash/pkg/testing/cgroup"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
@@ -27,8 +27,7 @@ const (
 // A member is a server in a control group of its own.
 type member struct {
 	*server.Server
-	// group is the directory of the control group that limits the memory.
-	group string
+	limit *cgroup.MemoryLimit
 	// pagesURL serves metrics and probes, so that they need no connection that the crowds compete for.
 	pagesURL string
 	// disks holds the data disk, and then the log disk if there is one.
@@ -46,18 +45,8 @@ type member struct {
 	metrics metrics
 }
 
-// confine limits the member's control group. It returns a script in folder that runs the program in that group.
-func (m *member) confine(program, folder string, mib int) (script string, err error) {
-	if err := os.WriteFile(filepath.Join(m.group, "memory.limit_in_bytes"), fmt.Appendf(nil, "%dM", mib), 0o600); err != nil {
-		return "", err
-	}
-	script = filepath.Join(folder, filepath.Base(m.group))
-	text := fmt.Appendf(nil, "#!/bin/sh -e\necho $$ >%q\nexec %q \"$@\"\n", filepath.Join(m.group, "cgroup.procs"), program)
-	// A fork by another draw would inherit the open file, which could then not be executed.
-	syscall.ForkLock.RLock()
-	defer syscall.ForkLock.RUnlock()
-	return script, os.WriteFile(script, text, 0o700)
-}
+// group returns the directory of the control group that limits the memory.
+func (m *member) group() string { return m.limit.DirOf(m.Pid()) }
 
 // readNumber returns the number that follows a label at the beginning of a file's line. The label may be empty.
 func readNumber(path, label string) (int64, error) {
@@ -75,20 +64,20 @@ func readNumber(path, label string) (int64, error) {
 
 // checkConfined returns an error unless the process is in its control group, and that has the given limit.
 func (m *member) checkConfined(mib int) error {
-	pid, pidErr := readNumber(filepath.Join(m.group, "cgroup.procs"), "")
-	limit, limitErr := readNumber(filepath.Join(m.group, "memory.limit_in_bytes"), "")
+	pid, pidErr := readNumber(filepath.Join(m.group(), "cgroup.procs"), "")
+	limit, limitErr := readNumber(filepath.Join(m.group(), "memory.limit_in_bytes"), "")
 	if err := errors.Join(pidErr, limitErr); err != nil {
 		return err
 	}
 	if pid != int64(m.Pid()) || limit != int64(mib)<<20 {
-		return fmt.Errorf("%s holds process %d with %d bytes, and not process %d with %d MiB", m.group, pid, limit, m.Pid(), mib)
+		return fmt.Errorf("%s holds process %d with %d bytes, and not process %d with %d MiB", m.group(), pid, limit, m.Pid(), mib)
 	}
 	return nil
 }
 
 // wasKilledForMemory reports whether the kernel has killed the member at its limit.
 func (m *member) wasKilledForMemory() bool {
-	kills, err := readNumber(filepath.Join(m.group, "memory.oom_control"), "oom_kill ")
+	kills, err := readNumber(filepath.Join(m.group(), "memory.oom_control"), "oom_kill ")
 	return err == nil && kills > 0
 }
 

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/pkg/testing/certs"
+	"github.com/pebbledash/pebbledash/pkg/testing/cgroup"
 	"github.com/pebbledash/pebbledash/pkg/testing/loopdisk"
 	"github.com/pebbledash/pebbledash/pkg/testing/processors"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
@@ -196,12 +197,12 @@ func (tr *trial) newMember(index int, prefix string, flags []string) (*member, e
 		tr.onCleanup(d.unmount)
 		m.disks = append(m.disks, d)
 	}
-	if m.group, err = os.MkdirTemp(memoryGroups, prefix+name+"-"); err != nil {
+	if m.limit, err = cgroup.NewMemoryLimit(prefix+name+"-", int64(tr.draw.memoryMiB)<<20); err != nil {
 		return nil, err
 	}
-	tr.onCleanup(func() error { return os.Remove(m.group) })
-	script, err := m.confine(tr.program, tr.logs, tr.draw.memoryMiB)
-	if err != nil {
+	tr.onCleanup(m.limit.Remove)
+	script := filepath.Join(tr.logs, name+".sh")
+	if err := m.limit.WriteScript(script, tr.program); err != nil {
 		return nil, err
 	}
 	scheme := either(tr.draw.isTLS, "https://", "http://")
