@@ -9,6 +9,7 @@ import (
 	"io"
 	"net/http"
 	"os/exec"
+	"path/filepath"
 )
 
 const (
@@ -58,8 +59,8 @@ func (s *Server) List(ctx context.Context, _ int) error {
 
 // Kubectl runs "kubectl get configmaps".
 func (s *Server) Kubectl(ctx context.Context, _ int) error {
-	out, err := exec.CommandContext(ctx, "kubectl", "get", "configmaps", "--namespace=bench", "--kubeconfig=/dev/null", "--server="+s.url,
-		"--token="+s.token, "--certificate-authority="+s.ca.Path("ca.crt"), "--cache-dir="+s.ca.Path("cache")).CombinedOutput()
+	out, err := exec.CommandContext(ctx, "kubectl", "get", "configmaps", "--namespace=bench", "--kubeconfig=/dev/null", "--server="+s.api.Base,
+		"--token="+s.api.Token, "--certificate-authority="+s.api.CAPath, "--cache-dir="+filepath.Join(s.dir, "cache")).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("kubectl failed: %w: %s", err, out)
 	}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/pkg/testing/certs"
+	"github.com/pebbledash/pebbledash/pkg/testing/controlplane"
 )
 
 const (
@@ -126,12 +127,8 @@ func (c *cluster) controllers(p *plan, managerKubeconfig, schedulerKubeconfig st
 		elect = "--leader-elect=true"
 		grace = "--node-monitor-grace-period=50s"
 	}
-	manager := &child{name: "kube-controller-manager", args: []string{
-		"--kubeconfig=" + managerKubeconfig, "--bind-address=127.0.0.1", "--use-service-account-credentials",
-		"--service-account-private-key-file=" + c.creds.Path("service-account.key"),
-		"--root-ca-file=" + c.creds.Path("ca.crt"), "--kube-api-qps=200", "--kube-api-burst=400", elect, grace,
-	}}
-	scheduler := &child{name: "kube-scheduler", args: []string{"--kubeconfig=" + schedulerKubeconfig, "--bind-address=127.0.0.1", elect}}
+	manager := &child{name: "kube-controller-manager", args: append(controlplane.ControllerManagerFlags(c.creds, managerKubeconfig), elect, grace)}
+	scheduler := &child{name: "kube-scheduler", args: append(controlplane.SchedulerFlags(schedulerKubeconfig), elect)}
 	if p.usesKwok() {
 		// The TTL controller rewrites every node when the cluster passes 100, 500, 1000 and 2000 nodes.
 		manager.args = append(manager.args, "--controllers=*,-ttl")

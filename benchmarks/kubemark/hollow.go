@@ -3,14 +3,12 @@
 package main
 
 import (
-	"errors"
 	"fmt"
-	"net"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
-	"syscall"
+
+	"github.com/pebbledash/pebbledash/pkg/testing/controlplane"
 )
 
 // These programs run kubemark's hollow kubelets.
@@ -36,10 +34,8 @@ func (c *cluster) prepareHollowNodes(p *plan) ([]*child, error) {
 			return nil, err
 		}
 		fmt.Fprintln(&list, name, config)
-		singles = append(singles, &child{name: hollowNodes + "-" + name, binary: p.binaries[kubemarkProgram], args: append([]string{
-			"--morph=kubelet", "--name=" + name, "--kubeconfig=" + config, "--use-host-image-service=false",
-			"--kubelet-read-only-port=0", fmt.Sprint("--kubelet-port=", 20000+i),
-		}, limits...)})
+		args := append(controlplane.HollowNodeFlags(name, config, 20000+i), limits...)
+		singles = append(singles, &child{name: hollowNodes + "-" + name, binary: p.binaries[kubemarkProgram], args: args})
 	}
 	if p.nodeProgram() == kubemarkProgram {
 		if needed := int64(p.nodes) * kubemarkBytes; needed > memoryBytes("MemAvailable") {
@@ -53,40 +49,13 @@ func (c *cluster) prepareHollowNodes(p *plan) ([]*child, error) {
 	return []*child{all}, os.WriteFile(file, []byte(list.String()), 0o600)
 }
 
-var nodeFolder = regexp.MustCompile(`Using (\S+) as root dir for hollow-kubelet`)
-
-// tidyNodes removes the folders and sockets that the hollow nodes leave in /tmp.
-//
-// REQUIRES: the nodes have ended.
+// tidyNodes removes what the hollow nodes leave behind. REQUIRES: they have ended.
 func (c *cluster) tidyNodes() error {
-	var errs []error
+	var logs []string
 	for _, program := range c.others {
-		if !strings.HasPrefix(program.name, hollowNodes) {
-			continue
-		}
-		// The hollow nodes ignore TMPDIR when they create their temporary folders. So read the folders' paths from the
-		// nodes' log.
-		log, err := os.ReadFile(program.log())
-		errs = append(errs, err)
-		for _, m := range nodeFolder.FindAllSubmatch(log, -1) {
-			errs = append(errs, os.RemoveAll(string(m[1])))
+		if strings.HasPrefix(program.name, hollowNodes) {
+			logs = append(logs, program.log())
 		}
 	}
-	if len(errs) == 0 { // No hollow node has run.
-		return nil
-	}
-	// Remove a container runtime socket only if nothing listens on it.
-	sockets, err := filepath.Glob("/tmp/kubelet_remote_*.sock")
-	errs = append(errs, err)
-	for _, path := range sockets {
-		conn, err := net.Dial("unix", path)
-		if err == nil {
-			_ = conn.Close()
-			continue
-		}
-		if errors.Is(err, syscall.ECONNREFUSED) {
-			errs = append(errs, os.Remove(path))
-		}
-	}
-	return errors.Join(errs...)
+	return controlplane.TidyHollowNodes(logs...)
 }

@@ -2,38 +2,23 @@ package console
 
 import (
 	"bytes"
-	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
-	"crypto/tls"
-	"crypto/x509"
 	"encoding/base64"
 	"encoding/json"
-	"encoding/pem"
-	"io"
 	"net/http"
-	"net/url"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/pebbledash/pebbledash/pkg/testing/server"
+	"github.com/pebbledash/pebbledash/pkg/testing/controlplane"
+	"github.com/pebbledash/pebbledash/pkg/testing/server/subprocess"
 )
 
-const token = "token-of-the-test"
-
 // kube is a kube-apiserver.
-type kube struct {
-	url    string
-	client *http.Client
-}
+type kube struct{ *controlplane.APIServer }
 
 // findCached returns the path of a cached file that matches pattern. If there is none, it skips the test and prints the
 // given hint.
@@ -65,54 +50,15 @@ func findKube(t *testing.T) string {
 // startKube runs a kube-apiserver on a store until the test ends.
 func startKube(t *testing.T, binary, store string) *kube {
 	t.Helper()
-	dir := t.TempDir()
-	urls, err := server.FreeURLs(1)
+	api, err := controlplane.StartAPIServer(t.Context(), binary, t.TempDir(), "--etcd-servers="+store)
 	require.NoError(t, err)
-	u, err := url.Parse(urls[0])
-	require.NoError(t, err)
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	require.NoError(t, err)
-	der, err := x509.MarshalECPrivateKey(key)
-	require.NoError(t, err)
-	keyFile := filepath.Join(dir, "accounts.key")
-	tokens := filepath.Join(dir, "tokens.csv")
-	require.NoError(t, os.WriteFile(keyFile, pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: der}), 0o600))
-	require.NoError(t, os.WriteFile(tokens, []byte(token+",admin,1,system:masters\n"), 0o600))
-	log, err := os.Create(filepath.Join(dir, "log"))
-	require.NoError(t, err)
-	defer log.Close()
-
-	cmd := exec.Command(binary, "--etcd-servers="+store, "--bind-address=127.0.0.1", "--secure-port="+u.Port(),
-		"--advertise-address=192.0.2.1", // kube-apiserver refuses a loopback address here
-		"--cert-dir="+dir, "--token-auth-file="+tokens, "--authorization-mode=RBAC", "--service-cluster-ip-range=10.96.0.0/16",
-		"--service-account-issuer=https://kubernetes.default.svc", "--service-account-key-file="+keyFile, "--service-account-signing-key-file="+keyFile)
-	cmd.Stdout = log
-	cmd.Stderr = log
-	require.NoError(t, cmd.Start())
 	t.Cleanup(func() {
-		require.NoError(t, cmd.Process.Kill())
-		_ = cmd.Wait()
+		require.NoError(t, api.Kill())
 		if t.Failed() {
-			text, _ := os.ReadFile(log.Name())
-			t.Logf("the log of kube-apiserver ends:\n%s", text[max(0, len(text)-1000):])
+			t.Logf("the log of kube-apiserver ends:\n%s", subprocess.LogTail(api.LogPath))
 		}
 	})
-
-	k := &kube{url: "https://127.0.0.1:" + u.Port()}
-	wait(t, "kube-apiserver is ready", func() bool {
-		if k.client == nil {
-			// kube-apiserver generates its own certificate.
-			authority, err := os.ReadFile(filepath.Join(dir, "apiserver.crt"))
-			roots := x509.NewCertPool()
-			if err != nil || !roots.AppendCertsFromPEM(authority) {
-				return false
-			}
-			k.client = &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots, ServerName: "kubernetes.default.svc"}}}
-		}
-		code, _ := k.try(t, http.MethodGet, "/readyz", "", "")
-		return code == http.StatusOK
-	})
-	return k
+	return &kube{api}
 }
 
 // wait polls a condition.
@@ -121,33 +67,16 @@ func wait(t *testing.T, what string, is func() bool) {
 	require.Eventually(t, is, time.Minute, 100*time.Millisecond, what)
 }
 
-func (k *kube) try(t *testing.T, method, path, kind, body string) (code int, answer string) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-	defer cancel()
-	r, err := http.NewRequestWithContext(ctx, method, k.url+path, strings.NewReader(body))
-	require.NoError(t, err)
-	r.Header.Set("Authorization", "Bearer "+token)
-	r.Header.Set("Content-Type", kind)
-	a, err := k.client.Do(r)
-	if err != nil {
-		return 0, err.Error()
-	}
-	defer a.Body.Close()
-	text, err := io.ReadAll(a.Body)
-	require.NoError(t, err)
-	return a.StatusCode, string(text)
-}
-
 // do sends a request, and returns the resource version of the object in the response.
 func (k *kube) do(t *testing.T, method, path, kind, body string) string {
 	t.Helper()
-	code, answer := k.try(t, method, path, kind, body)
-	require.True(t, 200 <= code && code < 300, "%s %s: %s", method, path, answer)
+	answer, err := k.Open(t.Context(), method, path, kind, body)
+	require.NoError(t, err, "%s %s", method, path)
+	defer answer.Body.Close()
 	var object struct {
 		Metadata struct{ ResourceVersion string }
 	}
-	require.NoError(t, json.Unmarshal([]byte(answer), &object))
+	require.NoError(t, json.NewDecoder(answer.Body).Decode(&object))
 	return object.Metadata.ResourceVersion
 }
 

@@ -6,19 +6,16 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
-	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
+
+	"github.com/pebbledash/pebbledash/pkg/testing/controlplane"
 )
 
 // The control plane's address and timing. The store's addresses are in store_test.go. The test has its own network
@@ -98,26 +95,24 @@ func startCluster(t *testing.T, l layout, dir string, b binaries, r *report) *cl
 	if l.beginsWithEtcd {
 		election = nil
 	}
-	c.otherProcesses = append(c.otherProcesses, startProcess(t, dir, "kube-controller-manager", b.controllers, append([]string{
-		"--kubeconfig=" + c.creds.kubeconfig(t, "controllers", apiURL, controllers),
-		"--bind-address=127.0.0.1",
-		"--use-service-account-credentials",
-		"--service-account-private-key-file=" + c.creds.path("service-account.key"),
-		"--root-ca-file=" + c.creds.path("ca.crt"),
-		"--kube-api-qps=200", "--kube-api-burst=400",
-		"--horizontal-pod-autoscaler-sync-period=1s", "--pvclaimbinder-sync-period=1s",
-	}, election...)...), startProcess(t, dir, "kube-scheduler", b.scheduler, append([]string{
-		"--kubeconfig=" + c.creds.kubeconfig(t, "scheduler", apiURL, scheduler),
-		"--bind-address=127.0.0.1",
-	}, election...)...))
+	managerFlags := append(controlplane.ControllerManagerFlags(c.creds.files, c.creds.kubeconfig(t, "controllers", apiURL, controllers)),
+		"--horizontal-pod-autoscaler-sync-period=1s", "--pvclaimbinder-sync-period=1s")
+	schedulerFlags := controlplane.SchedulerFlags(c.creds.kubeconfig(t, "scheduler", apiURL, scheduler))
+	c.otherProcesses = append(c.otherProcesses,
+		startProcess(t, dir, "kube-controller-manager", b.controllers, append(managerFlags, election...)...),
+		startProcess(t, dir, "kube-scheduler", b.scheduler, append(schedulerFlags, election...)...))
+	var nodeLogs []string
 	// Cleanups run in reverse order, so this one runs after the nodes are killed.
-	t.Cleanup(func() { c.tidyNodes(t) })
+	t.Cleanup(func() {
+		if err := controlplane.TidyHollowNodes(nodeLogs...); err != nil {
+			t.Log(err)
+		}
+	})
 	for i, node := range c.bin.nodes() {
-		c.otherProcesses = append(c.otherProcesses, startProcess(t, dir, "node-"+node, b.hollowNode,
-			"--morph=kubelet", "--name="+node,
-			"--kubeconfig="+c.creds.kubeconfig(t, "node-"+node, apiURL, kubelets[i]),
-			"--use-host-image-service=false",
-			"--kubelet-read-only-port=0", fmt.Sprintf("--kubelet-port=%d", 10300+i)))
+		flags := controlplane.HollowNodeFlags(node, c.creds.kubeconfig(t, "node-"+node, apiURL, kubelets[i]), 10300+i)
+		p := startProcess(t, dir, "node-"+node, b.hollowNode, flags...)
+		c.otherProcesses = append(c.otherProcesses, p)
+		nodeLogs = append(nodeLogs, p.log)
 	}
 	for _, node := range c.bin.nodes() {
 		c.kubectl(t, "wait", "--for=create", "node/"+node, "--timeout=90s")
@@ -221,42 +216,5 @@ func (c *cluster) wantKubectlError(t *testing.T, text, stdin string, args ...str
 	}
 	if !strings.Contains(err.Error(), text) {
 		t.Fatalf("kubectl %s: %v; want an error that contains %q", strings.Join(args, " "), err, text)
-	}
-}
-
-var hollowNodeFolder = regexp.MustCompile(`Using (\S+) as root dir for hollow-kubelet`)
-
-// tidyNodes removes the files that hollow nodes leave in /tmp. The nodes ignore TMPDIR.
-func (c *cluster) tidyNodes(t *testing.T) {
-	t.Helper()
-	for _, p := range c.otherProcesses {
-		log, err := os.ReadFile(p.log)
-		if err != nil {
-			t.Error(err)
-			continue
-		}
-		if m := hollowNodeFolder.FindSubmatch(log); m != nil {
-			if err := os.RemoveAll(string(m[1])); err != nil {
-				t.Log(err)
-			}
-		}
-	}
-	// Remove the container runtimes' sockets, except those that are still in use.
-	sockets, err := filepath.Glob("/tmp/kubelet_remote_*.sock")
-	if err != nil {
-		t.Error(err)
-	}
-	for _, path := range sockets {
-		conn, err := net.Dial("unix", path)
-		if err == nil {
-			_ = conn.Close()
-			continue
-		}
-		if !errors.Is(err, syscall.ECONNREFUSED) {
-			continue
-		}
-		if err := os.Remove(path); err != nil {
-			t.Log(err)
-		}
 	}
 }
