@@ -240,14 +240,14 @@ func (h *Hub) readBulk(ctx context.Context, b *bulk) (events []*Event, size int,
 	return events, size, err
 }
 
-// bulkOf returns the bulk delete that seg holds, if any. batches is the unread part of seg. If batches is empty, bulkOf
+// bulkOf returns the bulk delete that sec holds, if any. batches is the unread part of sec. If batches is empty, bulkOf
 // returns nil.
-func bulkOf(seg *segment, batches []batch) *bulk {
-	// Avoid a data race: until seg has a batch, the publisher may be writing seg.bulk.
+func bulkOf(sec *section, batches []batch) *bulk {
+	// Avoid a data race: until sec has a batch, the publisher may be writing sec.bulk.
 	if len(batches) == 0 {
 		return nil
 	}
-	return seg.bulk
+	return sec.bulk
 }
 
 // readBulk adds a bulk delete's events to w's next delivery. It returns false if the events are not loaded yet, or do

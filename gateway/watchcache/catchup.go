@@ -120,10 +120,10 @@ func (s *Stream) readWindow(w *Watcher, p position) {
 	var last, visited int64
 	defer func() { clear(s.hits) }() // Clear the scratch slice, so that it does not keep old events in memory.
 	for {
-		next = max(next, p.seg.base+1) // Skip any revisions between two segments, because they have no events.
-		nextSeg := p.seg.next.Load()   // Load seg.next before seg.n: once seg.next is set, seg.n no longer changes.
-		batches := p.seg.batches[p.i:p.seg.n.Load()]
-		if b := bulkOf(p.seg, batches); b != nil && b.revision >= w.next && b.touches(w.key, w.end) {
+		next = max(next, p.sec.base+1) // Skip any revisions between two sections, because they have no events.
+		nextSeg := p.sec.next.Load()   // Load sec.next before sec.n: once sec.next is set, sec.n no longer changes.
+		batches := p.sec.batches[p.i:p.sec.n.Load()]
+		if b := bulkOf(p.sec, batches); b != nil && b.revision >= w.next && b.touches(w.key, w.end) {
 			if !s.readBulk(w, b) {
 				w.next = b.revision
 				return
@@ -131,7 +131,7 @@ func (s *Stream) readWindow(w *Watcher, p position) {
 			last = b.revision
 			visited++
 		} else {
-			n, isFull := s.readSegment(w, p, batches, &last)
+			n, isFull := s.readSection(w, p, batches, &last)
 			if isFull {
 				return
 			}
@@ -148,9 +148,9 @@ func (s *Stream) readWindow(w *Watcher, p position) {
 	}
 }
 
-// readSegment adds w's events in the given batches, which begin at p, to the chunk. It returns how many events it has
+// readSection adds w's events in the given batches, which begin at p, to the chunk. It returns how many events it has
 // visited. If the chunk gets full, it sets w.next. last is the revision of the last visited event.
-func (s *Stream) readSegment(w *Watcher, p position, batches []batch, last *int64) (visited int64, isFull bool) {
+func (s *Stream) readSection(w *Watcher, p position, batches []batch, last *int64) (visited int64, isFull bool) {
 	// take reports whether the chunk had room for e.
 	take := func(e *Event) bool {
 		if s.fullAt(e.revision, *last) {
@@ -162,7 +162,7 @@ func (s *Stream) readSegment(w *Watcher, p position, batches []batch, last *int6
 		return true
 	}
 	// NB: an index that is newer than batches has events that the caller would read again.
-	if k := p.seg.index(p.i, p.i+len(batches)); k != nil && p.i < k.n && k.n <= p.i+len(batches) && !k.isDense(w.key, w.end) {
+	if k := p.sec.index(p.i, p.i+len(batches)); k != nil && p.i < k.n && k.n <= p.i+len(batches) && !k.isDense(w.key, w.end) {
 		clear(s.hits)
 		s.hits = k.find(w.key, w.end, s.hits[:0])
 		for _, hit := range s.hits {

@@ -39,7 +39,7 @@
 //	preload.go         the latest events, read from the store at startup
 //	fanout.go          the Hub's goroutine, which appends events to spans and wakes their watchers
 //	event.go           an event, which all watchers share
-//	window.go          the recent batches of events, in a linked list of segments, and their lookup by key
+//	window.go          the recent batches of events, in a linked list of sections, and their lookup by key
 //	span.go            a watched key or range, with its log and its idle watchers
 //	span_index.go      the lookup of spans by key
 //	watcher.go         a watch's options, and its watcher's state

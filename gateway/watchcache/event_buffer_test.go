@@ -86,7 +86,7 @@ func TestEventBuffer(t *testing.T) {
 func TestReadBuffer(t *testing.T) {
 	r := newRig(t, Config{ChunkEvents: 2, WindowEvents: 1, WindowBytes: 1, Resources: oneResource{}})
 	r.put("p/a=1", "p/b=2 p/c=2 p/d=2 p/e=2 p/f=2 p/g=2", "p/b=3 p/c=3 p/d=3 p/e=3 p/f=3 p/g=3", "p/a=4")
-	for range 2 * segmentBatches {
+	for range 2 * sectionBatches {
 		r.put("x=0")
 	}
 	s := r.hub.NewStream()

@@ -42,7 +42,7 @@ func (h *Hub) run() {
 func (h *Hub) behindWindow() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.pos.more() || h.pos.seg.evicted.Load()
+	return h.pos.more() || h.pos.sec.evicted.Load()
 }
 
 // skipToTailLocked makes the hub skip all events in the window that it has not distributed yet.
@@ -79,7 +79,7 @@ func (h *Hub) advance() (more bool) {
 	case h.index.empty():
 		h.dropOldLocked(len(h.cleanupQueue) - h.cleanupHead)
 		h.skipToTailLocked()
-	case h.pos.seg.evicted.Load():
+	case h.pos.sec.evicted.Load():
 		h.overrunLocked()
 	default:
 		h.appendLocked()
@@ -147,13 +147,13 @@ func (h *Hub) appendLocked() {
 	for n := 0; n < eventsPerPass; {
 		at := h.pos
 		b := at.next()
-		if b != nil && at.seg.bulk != nil {
+		if b != nil && at.sec.bulk != nil {
 			if len(h.touched) > 0 {
 				// Deliver the events collected so far before handling this bulk delete. They cannot be delivered later,
 				// because detachWatchersLocked stops live delivery to the watchers of the deleted keys.
 				break
 			}
-			h.detachWatchersLocked(at.seg.bulk)
+			h.detachWatchersLocked(at.sec.bulk)
 		}
 		h.pos = at
 		if b == nil {
@@ -217,7 +217,7 @@ func (h *Hub) dropOldLocked(n int) {
 // delivery to all watchers. Each watcher then catches up on the missed events by itself.
 func (h *Hub) overrunLocked() {
 	// The metric reports overload. A reset, as after a raft snapshot, is no sign of overload.
-	if !h.pos.seg.wasReset {
+	if !h.pos.sec.wasReset {
 		h.overruns.Add(1)
 	}
 	end := func(sp *span) {

@@ -246,13 +246,13 @@ func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 		}
 		h.resetLocked(base)
 	}
-	addedSegment := h.window.publish(events, revision, nil)
+	addedSection := h.window.publish(events, revision, nil)
 	h.publishMu.Unlock()
-	// Wake the hub's goroutine if there are watchers. Also wake it after adding a segment to the window, so that the
-	// goroutine releases its reference to the old segments.
+	// Wake the hub's goroutine if there are watchers. Also wake it after adding a section to the window, so that the
+	// goroutine releases its reference to the old sections.
 	//
 	// NB: load h.watchers after publishing. That way, either we see a new watcher, or the watcher sees our revision.
-	if addedSegment || h.watchers.Load() > 0 {
+	if addedSection || h.watchers.Load() > 0 {
 		h.maybeWake()
 	}
 }

@@ -328,22 +328,22 @@ func TestManyWatchersCatchUp(t *testing.T) {
 		alone.Close()
 		many.Close()
 	}
-	require.NotNil(t, r.hub.window.segments[1].sorted.Load())
+	require.NotNil(t, r.hub.window.sections[1].sorted.Load())
 }
 
-// Watchers that resume one after the other share the index too, even that of a segment that still grows.
-func TestSegmentsAreSortedForSuccessiveWatchers(t *testing.T) {
+// Watchers that resume one after the other share the index too, even that of a section that still grows.
+func TestSectionsAreSortedForSuccessiveWatchers(t *testing.T) {
 	r := newRig(t, Config{})
 	r.put("busy=1", "busy=2")
 	r.pass()
 	for range scansBeforeSort + 1 {
-		require.Nil(t, r.hub.window.segments[0].sorted.Load())
+		require.Nil(t, r.hub.window.sections[0].sorted.Load())
 		s := r.hub.NewStream()
 		r.add(s, "quiet", "", 2)
 		require.Empty(t, r.drain(s))
 		s.Close()
 	}
-	require.NotNil(t, r.hub.window.segments[0].sorted.Load())
+	require.NotNil(t, r.hub.window.sections[0].sorted.Load())
 	r.put("busy=3")
 	r.pass()
 	s := r.hub.NewStream()
@@ -462,8 +462,8 @@ func TestEventsAreFreedWithoutWatchers(t *testing.T) {
 	defer hub.Close()
 	r := &rig{t, store, hub}
 	require.Eventually(t, hub.asleep.Load, 10*time.Second, time.Millisecond)
-	first := weak.Make(hub.window.segments[0])
-	for i := range 4 * segmentBatches {
+	first := weak.Make(hub.window.sections[0])
+	for i := range 4 * sectionBatches {
 		r.put(fmt.Sprintf("a=%d", i))
 	}
 	require.Eventually(t, func() bool {

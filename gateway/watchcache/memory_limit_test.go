@@ -52,7 +52,7 @@ func TestRecentEventsFollowTheStore(t *testing.T) {
 			}
 		}
 	}
-	// The window may exceed its limit, because it never drops its last two segments.
+	// The window may exceed its limit, because it never drops its last two sections.
 	const slack = 1.3
 	change(40*mib, true)
 	require.InDelta(t, minRecentBytes, hub.window.bytes.Load(), slack*mib*2)

@@ -105,18 +105,18 @@ func TestWindow(t *testing.T) {
 		require.Equal(t, "no", from(w.start.Load()))
 		require.NotEqual(t, "no", from(w.start.Load()+1))
 	}
-	require.True(t, old.seg.evicted.Load())
-	require.NotNil(t, p.next(), "a reader in an evicted segment must be able to continue")
+	require.True(t, old.sec.evicted.Load())
+	require.NotNil(t, p.next(), "a reader in an evicted section must be able to continue")
 	w.reset(2000)
 	require.Equal(t, "no", from(2000))
 	require.Empty(t, from(2001))
 
-	// The limit on the number of events applies too. The window drops only whole segments.
+	// The limit on the number of events applies too. The window drops only whole sections.
 	w = &window{maxBytes: 1 << 40, maxEvents: 1000, recent: w.recent, fannedOutRev: w.fannedOutRev, behind: w.behind}
 	w.reset(1)
 	for rev := int64(2); rev < 5000; rev++ {
 		w.publish([]*mvccpb.Event{event(rev)}, rev, nil)
-		require.LessOrEqual(t, w.events.Load(), int64(1000+2*segmentBatches))
+		require.LessOrEqual(t, w.events.Load(), int64(1000+2*sectionBatches))
 	}
 	require.EqualValues(t, 4999, w.published.Load())
 }

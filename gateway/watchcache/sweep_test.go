@@ -65,7 +65,7 @@ func TestSweepLosesNoEvent(t *testing.T) {
 	r.put("p/a=2")
 	_, ok := held.buffer.read(3, 1, nil)
 	require.False(t, ok, "the retired buffer lacks revision 3")
-	for range 2 * segmentBatches {
+	for range 2 * sectionBatches {
 		r.put("x=0")
 	}
 	s := r.hub.NewStream()
@@ -92,7 +92,7 @@ func TestSweepAtMaxResources(t *testing.T) {
 	r.hub.Sweep()
 	r.put("/registry/late/a=2")
 	require.NotNil(t, r.hub.resources.get([]byte("/registry/late/")))
-	for range 2 * segmentBatches {
+	for range 2 * sectionBatches {
 		r.put("x=0")
 	}
 	s := r.hub.NewStream()

@@ -11,8 +11,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// segmentBatches is the maximum number of batches in a [segment].
-const segmentBatches = 256
+// sectionBatches is the maximum number of batches in a [section].
+const sectionBatches = 256
 
 // batch holds the events of one call to Publish, and the store's revision after them.
 type batch struct {
@@ -20,76 +20,76 @@ type batch struct {
 	revision int64
 }
 
-// segment is a node in the [window]'s linked list. A reader needs a lock only to find its first segment.
-type segment struct {
-	// base is the revision just before the segment's events.
+// section is a node in the [window]'s linked list. A reader needs a lock only to find its first section.
+type section struct {
+	// base is the revision just before the section's events.
 	base    int64
-	batches [segmentBatches]batch
-	// n is the number of elements of segment.batches that readers may use. It is final once segment.next is set.
+	batches [sectionBatches]batch
+	// n is the number of elements of section.batches that readers may use. It is final once section.next is set.
 	n    atomic.Int32
-	next atomic.Pointer[segment]
-	// evicted is set when the segment leaves the window.
+	next atomic.Pointer[section]
+	// evicted is set when the section leaves the window.
 	evicted atomic.Bool
-	// wasReset is set if window.reset evicted the segment. Read it only after seeing that segment.evicted is set.
+	// wasReset is set if window.reset evicted the section. Read it only after seeing that section.evicted is set.
 	wasReset bool
 	// scanned counts the events that watchers have set out to scan since sorted was last set.
 	scanned atomic.Int64
-	// sorted is the index of the segment's first batches, or nil. sortMu lets one watcher at a time make it.
+	// sorted is the index of the section's first batches, or nil. sortMu lets one watcher at a time make it.
 	sorted atomic.Pointer[sortedBatches]
 	sortMu sync.Mutex
-	// bulk is the bulk delete in this segment, or nil. A bulk delete's revision gets a segment to itself. To avoid a
-	// data race, read this field only after seeing that the segment is non-empty (segment.n > 0).
+	// bulk is the bulk delete in this section, or nil. A bulk delete's revision gets a section to itself. To avoid a
+	// data race, read this field only after seeing that the section is non-empty (section.n > 0).
 	bulk *bulk
-	// These fields hold the segment's size in bytes and its number of events. A bulk delete's events are counted only
+	// These fields hold the section's size in bytes and its number of events. A bulk delete's events are counted only
 	// after they have been read from the store.
 	bytes, events int64
 }
 
-// keyedEvent is an event with its position in one [segment] of the window.
+// keyedEvent is an event with its position in one [section] of the window.
 type keyedEvent struct {
 	event *Event
 	index int
 }
 
-// keyedEvents holds the events of one [segment] of the window, sorted by key and then by their original order.
+// keyedEvents holds the events of one [section] of the window, sorted by key and then by their original order.
 type keyedEvents []keyedEvent
 
-// sortedBatches has the events of the first n batches of a [segment].
+// sortedBatches has the events of the first n batches of a [section].
 type sortedBatches struct {
 	keyedEvents
 	n int
 }
 
-// scansBeforeSort is how often watchers scan a segment before the hub indexes its events by key. That costs about as much.
+// scansBeforeSort is how often watchers scan a section before the hub indexes its events by key. That costs about as much.
 const scansBeforeSort = 16
 
-// index returns the segment's index, or nil, for a watcher that is about to read the batches [first, end). It counts the
+// index returns the section's index, or nil, for a watcher that is about to read the batches [first, end). It counts the
 // events that the watcher would have to scan, and sorts the batches once that pays.
 //
 // NB: count before the scan. Otherwise a crowd begins a thousand scans before the first ones have ended.
-func (seg *segment) index(first, end int) *sortedBatches {
-	sorted := seg.sorted.Load()
+func (sec *section) index(first, end int) *sortedBatches {
+	sorted := sec.sorted.Load()
 	if sorted != nil {
 		first = max(first, sorted.n)
 	}
 	if first >= end {
 		return sorted
 	}
-	total := numEvents(seg.batches[:end])
-	if seg.scanned.Add(numEvents(seg.batches[first:end])) <= scansBeforeSort*total {
+	total := numEvents(sec.batches[:end])
+	if sec.scanned.Add(numEvents(sec.batches[first:end])) <= scansBeforeSort*total {
 		return sorted
 	}
-	seg.sortMu.Lock()
-	defer seg.sortMu.Unlock()
-	if seg.sorted.Load() == sorted { // Otherwise another watcher has just done it.
+	sec.sortMu.Lock()
+	defer sec.sortMu.Unlock()
+	if sec.sorted.Load() == sorted { // Otherwise another watcher has just done it.
 		events := make([]*Event, 0, total)
-		for _, b := range seg.batches[:end] {
+		for _, b := range sec.batches[:end] {
 			events = append(events, b.events...)
 		}
-		seg.sorted.Store(&sortedBatches{sortEvents(events), end})
-		seg.scanned.Store(0)
+		sec.sorted.Store(&sortedBatches{sortEvents(events), end})
+		sec.scanned.Store(0)
 	}
-	return seg.sorted.Load()
+	return sec.sorted.Load()
 }
 
 func numEvents(batches []batch) (n int64) {
@@ -111,13 +111,13 @@ func sortEvents(events []*Event) keyedEvents {
 	return sorted
 }
 
-// A key range is dense if it has more than minDenseEvents, and more than 1/denseShare of a segment's events.
+// A key range is dense if it has more than minDenseEvents, and more than 1/denseShare of a section's events.
 const (
 	minDenseEvents = 64
 	denseShare     = 16
 )
 
-// isDense reports whether a scan of the segment is the better way to read [start, end). A scan can stop after a short
+// isDense reports whether a scan of the section is the better way to read [start, end). A scan can stop after a short
 // chunk, but find collects and sorts all events of the range.
 func (k keyedEvents) isDense(start, end []byte) bool {
 	i := k.search(start) + max(minDenseEvents, len(k)/denseShare)
@@ -151,7 +151,7 @@ func (k keyedEvents) find(start, end []byte, dst []keyedEvent) []keyedEvent {
 
 // window holds the recently published events of all keys, in revision order.
 type window struct {
-	// maxBytes and maxEvents limit the window, but its last two segments are always kept.
+	// maxBytes and maxEvents limit the window, but its last two sections are always kept.
 	maxBytes, maxEvents int64
 	// recent is a soft limit on the memory for recent events. The window may exceed it to keep events that have yet to
 	// be distributed to watchers.
@@ -166,22 +166,22 @@ type window struct {
 	published atomic.Int64
 	// Invariant: the window has every event with a revision above start.
 	start atomic.Int64
-	// last is the segment to which window.publish appends. Hub.publishMu guards it.
-	last *segment
+	// last is the section to which window.publish appends. Hub.publishMu guards it.
+	last *section
 	// onEvents, if set, is called with each new batch of events, just before the batch is published.
 	onEvents func(events []*Event)
 	// onBulk, if set, is called just before a bulk delete is published. It runs after onEvents.
 	onBulk func(b *bulk)
 
-	// mu guards the field window.segments. The lock is held only briefly, and no other lock is taken meanwhile.
+	// mu guards the field window.sections. The lock is held only briefly, and no other lock is taken meanwhile.
 	mu       sync.Mutex
-	segments []*segment
+	sections []*section
 }
 
-// publish appends a batch to the window, and reports whether it added a [segment]. bulkDelete may be nil.
+// publish appends a batch to the window, and reports whether it added a [section]. bulkDelete may be nil.
 //
 // REQUIRES: Hub.publishMu is held, and reset has been called.
-func (w *window) publish(events []*mvccpb.Event, revision int64, bulkDelete *bulk) (addedSegment bool) {
+func (w *window) publish(events []*mvccpb.Event, revision int64, bulkDelete *bulk) (addedSection bool) {
 	before := w.published.Load()
 	// Skip the events of revisions that are already published.
 	for len(events) > 0 && events[0].Kv.ModRevision <= before {
@@ -206,26 +206,26 @@ func (w *window) publish(events []*mvccpb.Event, revision int64, bulkDelete *bul
 		w.onBulk(bulkDelete)
 	}
 
-	seg := w.last
-	n := seg.n.Load()
-	if n == segmentBatches || (n > 0 && (bulkDelete != nil || seg.bulk != nil || seg.bytes >= w.limit()/8)) {
-		seg = w.extend(seg, before)
+	sec := w.last
+	n := sec.n.Load()
+	if n == sectionBatches || (n > 0 && (bulkDelete != nil || sec.bulk != nil || sec.bytes >= w.limit()/8)) {
+		sec = w.extend(sec, before)
 		n = 0
-		addedSegment = true
+		addedSection = true
 	}
 	if bulkDelete != nil {
 		w.mu.Lock()
-		seg.bulk = bulkDelete
+		sec.bulk = bulkDelete
 		w.mu.Unlock()
 	}
-	seg.batches[n] = b
-	seg.bytes += int64(size)
-	seg.events += int64(len(b.events))
+	sec.batches[n] = b
+	sec.bytes += int64(size)
+	sec.events += int64(len(b.events))
 	w.bytes.Add(int64(size))
 	w.events.Add(int64(len(b.events)))
 	w.published.Store(revision)
-	seg.n.Store(n + 1)
-	return addedSegment
+	sec.n.Store(n + 1)
+	return addedSection
 }
 
 // limit returns the window's target size in bytes. Above this size, the window drops old events once they have been
@@ -238,35 +238,35 @@ func (w *window) limit() int64 {
 	return w.recent.limit(w.maxBytes)
 }
 
-// isFullLocked reports whether the window should drop its oldest segment, which ends at revision oldestEnd.
+// isFullLocked reports whether the window should drop its oldest section, which ends at revision oldestEnd.
 func (w *window) isFullLocked(oldestEnd int64) bool {
 	size := w.bytes.Load()
-	// w.limit() is a soft limit. It applies only once the hub has distributed the oldest segment's events to watchers.
+	// w.limit() is a soft limit. It applies only once the hub has distributed the oldest section's events to watchers.
 	// w.fannedOutRev is the last distributed revision.
 	//
-	// NB: use <, not <=. The hub's read position can stay in a segment until the hub distributes a later revision.
+	// NB: use <, not <=. The hub's read position can stay in a section until the hub distributes a later revision.
 	return size > w.maxBytes || w.events.Load() > w.maxEvents || (size > w.limit() && oldestEnd < w.fannedOutRev.Load())
 }
 
-// extend appends an empty segment to the window and returns that segment. It drops the oldest segments if the window is
-// full. seg must be the current last segment.
-func (w *window) extend(seg *segment, base int64) *segment {
-	next := &segment{base: base}
+// extend appends an empty section to the window and returns that section. It drops the oldest sections if the window is
+// full. sec must be the current last section.
+func (w *window) extend(sec *section, base int64) *section {
+	next := &section{base: base}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.segments = append(w.segments, next)
+	w.sections = append(w.sections, next)
 	drop := 0
-	for drop < len(w.segments)-2 && w.isFullLocked(w.segments[drop+1].base) {
-		old := w.segments[drop]
+	for drop < len(w.sections)-2 && w.isFullLocked(w.sections[drop+1].base) {
+		old := w.sections[drop]
 		w.bytes.Add(-old.bytes)
 		w.events.Add(-old.events)
 		old.evicted.Store(true)
 		drop++
 	}
-	clear(w.segments[:drop])
-	w.segments = w.segments[drop:]
-	w.start.Store(w.segments[0].base)
-	seg.next.Store(next)
+	clear(w.sections[:drop])
+	w.sections = w.sections[drop:]
+	w.start.Store(w.sections[0].base)
+	sec.next.Store(next)
 	w.last = next
 	return next
 }
@@ -276,10 +276,10 @@ func (w *window) extend(seg *segment, base int64) *segment {
 func (w *window) grow(b *bulk, size, events int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, seg := range w.segments {
-		if seg.bulk == b {
-			seg.bytes += size
-			seg.events += events
+	for _, sec := range w.sections {
+		if sec.bulk == b {
+			sec.bytes += size
+			sec.events += events
 			w.bytes.Add(size)
 			w.events.Add(events)
 		}
@@ -288,19 +288,19 @@ func (w *window) grow(b *bulk, size, events int64) {
 
 // reset empties the window, which then begins after revision base. REQUIRES: Hub.publishMu is held.
 func (w *window) reset(base int64) {
-	seg := &segment{base: base}
+	sec := &section{base: base}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, old := range w.segments {
+	for _, old := range w.sections {
 		old.wasReset = true
 		old.evicted.Store(true)
 	}
-	w.segments = []*segment{seg}
+	w.sections = []*section{sec}
 	w.bytes.Store(0)
 	w.events.Store(0)
 	w.start.Store(base)
 	w.published.Store(max(base, w.published.Load()))
-	w.last = seg
+	w.last = sec
 }
 
 // prepend inserts the revisions (base, lastRevision] at the front of the window, and reports whether it did so. It does
@@ -313,29 +313,29 @@ func (w *window) prepend(base, lastRevision int64, revisions []batch) (done bool
 	if w.start.Load() != lastRevision {
 		return false
 	}
-	var segments []*segment
-	for batches := range slices.Chunk(revisions, segmentBatches) {
-		seg := &segment{base: base}
-		n := copy(seg.batches[:], batches)
-		seg.n.Store(int32(n))
+	var sections []*section
+	for batches := range slices.Chunk(revisions, sectionBatches) {
+		sec := &section{base: base}
+		n := copy(sec.batches[:], batches)
+		sec.n.Store(int32(n))
 		for _, b := range batches {
-			seg.events += int64(len(b.events))
-			seg.bytes += bytesOf(b.events)
+			sec.events += int64(len(b.events))
+			sec.bytes += bytesOf(b.events)
 		}
-		w.bytes.Add(seg.bytes)
-		w.events.Add(seg.events)
+		w.bytes.Add(sec.bytes)
+		w.events.Add(sec.events)
 		base = batches[n-1].revision
-		segments = append(segments, seg)
+		sections = append(sections, sec)
 	}
-	if len(segments) == 0 {
+	if len(sections) == 0 {
 		return false
 	}
-	for i, seg := range segments[1:] {
-		segments[i].next.Store(seg)
+	for i, sec := range sections[1:] {
+		sections[i].next.Store(sec)
 	}
-	segments[len(segments)-1].next.Store(w.segments[0])
-	w.segments = append(segments, w.segments...)
-	w.start.Store(segments[0].base)
+	sections[len(sections)-1].next.Store(w.sections[0])
+	w.sections = append(sections, w.sections...)
+	w.start.Store(sections[0].base)
 	return true
 }
 
@@ -344,12 +344,12 @@ func (w *window) prepend(base, lastRevision int64, revisions []batch) (done bool
 func (w *window) find(from int64) (p position, ok bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	after := sort.Search(len(w.segments), func(i int) bool { return w.segments[i].base >= from })
+	after := sort.Search(len(w.sections), func(i int) bool { return w.sections[i].base >= from })
 	if after == 0 {
 		return position{}, false
 	}
-	p.seg = w.segments[after-1]
-	p.i = sort.Search(int(p.seg.n.Load()), func(i int) bool { return p.seg.batches[i].revision >= from })
+	p.sec = w.sections[after-1]
+	p.i = sort.Search(int(p.sec.n.Load()), func(i int) bool { return p.sec.batches[i].revision >= from })
 	return p, true
 }
 
@@ -357,32 +357,32 @@ func (w *window) find(from int64) (p position, ok bool) {
 func (w *window) tail() (position, int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	seg := w.segments[len(w.segments)-1]
-	n := int(seg.n.Load())
+	sec := w.sections[len(w.sections)-1]
+	n := int(sec.n.Load())
 	if n == 0 {
-		return position{seg, 0}, seg.base
+		return position{sec, 0}, sec.base
 	}
-	return position{seg, n}, seg.batches[n-1].revision
+	return position{sec, n}, sec.batches[n-1].revision
 }
 
-// position is a read position in the [window]. It points just before seg.batches[i].
+// position is a read position in the [window]. It points just before sec.batches[i].
 type position struct {
-	seg *segment
+	sec *section
 	i   int
 }
 
 // next returns the batch at p, and advances p past it. It returns nil if there is no batch yet.
 func (p *position) next() *batch {
 	for {
-		if p.i < int(p.seg.n.Load()) {
+		if p.i < int(p.sec.n.Load()) {
 			p.i++
-			return &p.seg.batches[p.i-1]
+			return &p.sec.batches[p.i-1]
 		}
-		next := p.seg.next.Load()
+		next := p.sec.next.Load()
 		if next == nil {
 			return nil
 		}
-		if p.i == int(p.seg.n.Load()) {
+		if p.i == int(p.sec.n.Load()) {
 			*p = position{next, 0}
 		}
 	}
@@ -390,5 +390,5 @@ func (p *position) next() *batch {
 
 // more reports whether the window has more event batches to read from position p.
 func (p *position) more() bool {
-	return p.i < int(p.seg.n.Load()) || p.seg.next.Load() != nil
+	return p.i < int(p.sec.n.Load()) || p.sec.next.Load() != nil
 }
