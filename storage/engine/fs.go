@@ -3,12 +3,9 @@ package engine
 import (
 	"cmp"
 	"errors"
-	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
-
-	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // FS is Pebble's file system interface. A member accesses all its files through an FS.
@@ -28,11 +25,6 @@ type Injector = errorfs.Injector
 
 // OSFS returns the operating system's file system.
 func OSFS() FS { return vfs.Default }
-
-// ShapedFS returns fs.
-//
-// Deprecated: Syncs are not delayed.
-func ShapedFS(fs FS, _ clock.Clock, _ func(time.Duration)) FS { return fs }
 
 // NewMem returns an empty file system in memory.
 func NewMem() *MemFS { return vfs.NewMem() }

@@ -102,7 +102,7 @@ func (p *Pacer) ReportDebt(from uint64, debt Debt) {
 	now := p.clock.Now()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	d := p.debts
+	d := &p.debts
 	d.reports = slices.DeleteFunc(d.reports, func(r report) bool { return r.from == from })
 	d.reports = append(d.reports, report{Debt: debt, from: from, at: now, endedBytes: d.endedBytes})
 	d.wake()
@@ -126,7 +126,7 @@ func (d *debts) wake() {
 func (p *Pacer) SetVoters(reachable []uint64, numSpare int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	d := p.debts
+	d := &p.debts
 	d.numSpare = numSpare
 	d.reports = slices.DeleteFunc(d.reports, func(r report) bool { return !slices.Contains(reachable, r.from) })
 }

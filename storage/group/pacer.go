@@ -59,8 +59,7 @@ type Pacer struct {
 	isMeasuring bool
 	// numHeavyBegun and numHeavyEnded count the heavy entries of all groups.
 	numHeavyBegun, numHeavyEnded uint64
-	// debts is a pointer, because the released Pacer is comparable.
-	debts *debts
+	debts                        debts
 }
 
 // flight describes an entry between its evaluation and its application.
@@ -82,7 +81,7 @@ type flight struct {
 
 // NewPacer returns a Pacer for the groups of one member.
 func NewPacer(c clock.Clock) *Pacer {
-	return &Pacer{clock: c, budgetBytes: initialBudgetBytes, debts: new(debts)}
+	return &Pacer{clock: c, budgetBytes: initialBudgetBytes}
 }
 
 func (p *Pacer) targetDelayLocked() time.Duration {

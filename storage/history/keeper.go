@@ -17,7 +17,7 @@ func (st *Store) Keep(g mvcc.GroupID, store *mvcc.Store) {
 	store.SetKeeper(&keeper{history: st, group: g, store: store})
 }
 
-// keeper implements [mvcc.ParallelKeeper]. It writes compacted versions straight to the history's sstables.
+// keeper implements [mvcc.Keeper]. It writes compacted versions straight to the history's sstables.
 type keeper struct {
 	history *Store
 	group   mvcc.GroupID
@@ -154,10 +154,7 @@ func (k *keeper) Wants(key []byte, by int64) bool {
 	return k.err == nil && k.history.classes.keeps(key) && !contains(k.covered, by)
 }
 
-// Keep implements mvcc.Keeper.
-func (k *keeper) Keep(key []byte, rev mvcc.Revision, record []byte) { k.Part(0)(key, rev, record) }
-
-// Part implements mvcc.ParallelKeeper. The sstables of the parts do not overlap, because each batch has a slot of its own.
+// Part implements mvcc.Keeper. The sstables of the parts do not overlap, because each batch has a slot of its own.
 func (k *keeper) Part(i int) func(key []byte, rev mvcc.Revision, record []byte) {
 	for len(k.parts) <= i {
 		k.parts = append(k.parts, &keeperPart{writer: newRunWriter(k.history)})

@@ -56,7 +56,13 @@ func (m *Member) CachedBytes() int64 { return m.state.DB().Metrics().BlockCache.
 
 // Bind creates a data directory as Open does, and closes it.
 func Bind(ctx context.Context, cfg Config) error {
-	return Repair(ctx, cfg, nil, nil)
+	cfg.Registerer = nil
+	m := newMember(cfg)
+	defer m.env.Stop()
+	if _, err := m.bootstrap(ctx); !errors.Is(err, ErrRestart) {
+		return errors.Join(err, m.closeFiles())
+	}
+	return nil
 }
 
 // UnappliedWrites returns the number of writes that the sequencer has answered but this member has not applied yet.

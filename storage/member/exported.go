@@ -26,7 +26,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// The program and other importers reach the packages below storage/internal through these names.
+// The program reaches the packages below storage/internal through these names.
 
 // Identity is [identity.Identity].
 type Identity = identity.Identity
@@ -88,9 +88,8 @@ type LeaseInfo = leasing.LeaseInfo
 // InfoRows is [membership.InfoRows].
 type InfoRows = membership.InfoRows
 
-// HistoryConfig specifies which versions are kept after a compaction frees them. Its fields are those of
-// [retention.HistoryConfig].
-type HistoryConfig retention.HistoryConfig
+// HistoryConfig is [retention.HistoryConfig].
+type HistoryConfig = retention.HistoryConfig
 
 // PastVersion is [retention.PastVersion].
 type PastVersion = retention.PastVersion
@@ -227,11 +226,6 @@ func HoldsEtcd(dataDir string) bool { return datadir.HoldsEtcd(engine.OSFS(), da
 // CheckOneStore calls [datadir.CheckOneStore].
 func CheckOneStore(dataDir string) error { return datadir.CheckOneStore(engine.OSFS(), dataDir) }
 
-// Nest calls [datadir.Nest].
-func Nest(fsys engine.FS, dataDir string) error {
-	return datadir.Nest(DataDirConfig{DataDir: dataDir, FS: fsys})
-}
-
 // MakePrivate calls [datadir.MakePrivate].
 func MakePrivate(dir string) error { return datadir.MakePrivate(dir) }
 
@@ -253,9 +247,4 @@ func HoldsMember(dataDir string) (bool, error) {
 		return true, nil
 	}
 	return false, facts.Obstacle
-}
-
-// HasVerdict reports whether the directory of a member's files records that the member cannot run on them.
-func HasVerdict(dir string) bool {
-	return new(datadir.Survey(DataDirConfig{Dir: dir})).Verdict() != nil
 }

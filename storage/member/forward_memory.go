@@ -10,6 +10,8 @@ import (
 // A MemoryClaim is the context of a forwarded write. It carries the write's evaluate.Memory.
 type MemoryClaim interface {
 	context.Context
+	// CountRequest counts a write of the given first key and size until Close, and reports whether there is memory for it.
+	CountRequest(key []byte, bytes int) bool
 	// AwaitMissing waits for the memory that the write lacked when it failed with evaluate.ErrNoMemory.
 	AwaitMissing(ctx context.Context) error
 	// Close gives the memory back.
@@ -23,14 +25,9 @@ func (m *Member) LimitMemory(newClaim func(context.Context) MemoryClaim) {
 
 type unlimitedClaim struct{ context.Context }
 
+func (unlimitedClaim) CountRequest([]byte, int) bool      { return true }
 func (unlimitedClaim) AwaitMissing(context.Context) error { return nil }
 func (unlimitedClaim) Close()                             {}
-
-// requestCounter is a [MemoryClaim] that also counts the write itself.
-type requestCounter interface {
-	// CountRequest counts a write of the given first key and size until Close, and reports whether there is memory for it.
-	CountRequest(key []byte, bytes int) bool
-}
 
 // claimFor returns the context in which a forwarded write of the given size runs, or false if there is no memory for it.
 func (wp *writePath) claimFor(ctx context.Context, op evaluate.Op, bytes int) (MemoryClaim, bool) {
@@ -41,8 +38,7 @@ func (wp *writePath) claimFor(ctx context.Context, op evaluate.Op, bytes int) (M
 	}
 	claim := (*newClaim)(ctx)
 	// Only writes of keys come in floods.
-	key := firstChangedKey(op)
-	if counter, ok := claim.(requestCounter); ok && key != nil && !counter.CountRequest(key, bytes) {
+	if key := firstChangedKey(op); key != nil && !claim.CountRequest(key, bytes) {
 		claim.Close()
 		return nil, false
 	}

@@ -37,6 +37,7 @@ func (c *lateClaim) Need(int) error {
 }
 
 func (c *lateClaim) Expect(bytes int) error             { return c.Need(bytes) }
+func (c *lateClaim) CountRequest([]byte, int) bool      { return true }
 func (c *lateClaim) Resize(int)                         {}
 func (c *lateClaim) AwaitMissing(context.Context) error { c.hasWaited = true; return nil }
 func (c *lateClaim) Close()                             { c.onClose() }

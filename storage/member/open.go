@@ -39,18 +39,6 @@ func Open(ctx context.Context, cfg Config) (*Member, error) {
 	return nil, m.abortOpen(ctx, opened)
 }
 
-// Repair is like Open with Config.OnRepair, but does not open the member. It returns nil if Open should be called again.
-func Repair(ctx context.Context, cfg Config, _ *DamageError, onStatus func(RepairStatus)) error {
-	cfg.OnRepair = onStatus
-	cfg.Registerer = nil
-	m := newMember(cfg)
-	defer m.env.Stop()
-	if _, err := m.bootstrap(ctx); !errors.Is(err, ErrRestart) {
-		return errors.Join(err, m.closeFiles())
-	}
-	return nil
-}
-
 // bootstrap gets a directory on which the member can run, and finds the member's identity.
 func (m *Member) bootstrap(ctx context.Context) (*datadir.Facts, error) {
 	c := &m.cfg
@@ -171,7 +159,7 @@ func (m *Member) removeLeftovers(ctx context.Context) error {
 	if m.cfg.History == nil {
 		return retention.Remove(m.dir)
 	}
-	retention.MakeRoom(ctx, m.env, m.dir, (*retention.HistoryConfig)(m.cfg.History))
+	retention.MakeRoom(ctx, m.env, m.dir, m.cfg.History)
 	return nil
 }
 

@@ -162,7 +162,7 @@ func (m *Member) buildMaintenanceParts(journal *mvcc.HashJournal) {
 		IsAlone: func() bool { return len(m.roster.List()) == 1 }, WriteRecords: m.writes.writeRecords,
 	})
 	m.history = retention.Open(m.env, m.dir, m.state, m.replicas, m.records, m.network, retention.Config{
-		Retention: (*retention.HistoryConfig)(m.cfg.History), Planes: m.cfg.Planes,
+		Retention: m.cfg.History, Planes: m.cfg.Planes,
 		Members: m.roster.List, ReadRevision: m.reads.revision, Sightings: m.sightings,
 	})
 	m.scrubber = compaction.NewScrubber(m.compactions, compaction.ScrubberConfig{

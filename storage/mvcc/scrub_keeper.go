@@ -6,36 +6,30 @@ import (
 )
 
 // Keeper receives the compacted versions that [Store.Scrub] is about to delete. The same version may arrive again after
-// a crash or a raft snapshot. All methods run on Scrub's goroutine.
+// a crash or a raft snapshot. Scrub calls the methods in turn, except as Part describes.
 type Keeper interface {
-	// BeginRound announces that Keep will receive the versions that were overwritten or deleted at revisions in
+	// BeginRound announces that the parts will receive the versions that were overwritten or deleted at revisions in
 	// (from, to]. Scrub can abandon a round without calling EndRound. It then sends these versions again later.
 	BeginRound(from, to int64)
-	// MaxRoundBytes returns the approximate limit on the bytes that Keep receives between BeginRound and EndRound.
+	// MaxRoundBytes returns the approximate limit on the bytes that the parts receive between BeginRound and EndRound.
 	MaxRoundBytes() int64
 	// BatchEnd returns the last revision of the batch that begins at rev. It lets the Keeper divide the revisions into
 	// batches.
 	BatchEnd(rev int64) (last int64)
-	// Wants reports whether to pass a version of key to Keep. A compaction at revision freedAt or later frees the
+	// Wants reports whether to pass a version of key to its part. A compaction at revision freedAt or later frees the
 	// version. For a put, freedAt is the revision of the key's next change. For a tombstone, freedAt is the tombstone's
 	// revision plus 1.
 	Wants(key []byte, freedAt int64) bool
-	// Keep receives one version of a key. The record is the encoded metadata and value, or empty for a tombstone. Both
-	// slices are valid only during the call. Within a batch (see BatchEnd), the keys arrive in order, and each key's
-	// versions arrive newest first.
-	Keep(key []byte, rev Revision, record []byte)
+	// Part returns the function that receives the versions of part i of the current batch (see BatchEnd). The parts are
+	// disjoint ranges of keys. Within a part, the keys arrive in order, and each key's versions arrive newest first. The
+	// record is the encoded metadata and value, or empty for a tombstone. Both slices are valid only during the call.
+	//
+	// The functions of different parts, and Wants, may run concurrently. They have all returned before Scrub calls any
+	// other method.
+	Part(i int) (keep func(key []byte, rev Revision, record []byte))
 	// EndRound signals that all compacted versions up to the given revision have been sent. The Keeper must make them
 	// durable before it returns, because Scrub deletes them next.
 	EndRound(to int64)
-}
-
-// A ParallelKeeper is a [Keeper] that can receive several parts of a batch at once. The parts are disjoint ranges of keys.
-// Wants may then be called concurrently.
-type ParallelKeeper interface {
-	Keeper
-	// Part returns the function that takes the place of Keep for part i of the current batch. The functions of different
-	// parts may run concurrently, on any goroutine. They have all returned before Scrub calls any other method but Wants.
-	Part(i int) (keep func(key []byte, rev Revision, record []byte))
 }
 
 // SetKeeper sets the store's Keeper. It must be called before the first [Store.Scrub].

@@ -68,7 +68,12 @@ func (k *keeper) Wants(key []byte, by int64) bool {
 	return !strings.HasPrefix(string(key), "unwanted")
 }
 
-func (k *keeper) Keep(key []byte, rev mvcc.Revision, record []byte) {
+func (k *keeper) Part(i int) func([]byte, mvcc.Revision, []byte) {
+	require.Zero(k.t, i, "the batch is too large for this keeper")
+	return k.keep
+}
+
+func (k *keeper) keep(key []byte, rev mvcc.Revision, record []byte) {
 	v, err := mvcc.DecodeVersion(rev, key, record)
 	require.NoError(k.t, err)
 	k.versions++

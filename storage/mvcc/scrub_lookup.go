@@ -37,11 +37,7 @@ func (r *scrubRound) findReplaced(view *engine.Iterator, changes []scrubChange) 
 		}
 		return b.rev.Compare(a.rev)
 	})
-	numParts := 1
-	parallel, isParallel := r.keeper.(ParallelKeeper)
-	if isParallel || r.keeper == nil {
-		numParts = max(min(engine.BackgroundWorkers(), len(byKey)/minPartChanges), 1)
-	}
+	numParts := max(min(engine.BackgroundWorkers(), len(byKey)/minPartChanges), 1)
 	var parts []*scrubPart
 	defer func() {
 		for _, p := range parts {
@@ -54,10 +50,8 @@ func (r *scrubRound) findReplaced(view *engine.Iterator, changes []scrubChange) 
 			return err
 		}
 		p := &scrubPart{round: r, data: data, changes: share}
-		if isParallel {
-			p.keep = parallel.Part(i)
-		} else if r.keeper != nil {
-			p.keep = r.keeper.Keep
+		if r.keeper != nil {
+			p.keep = r.keeper.Part(i)
 		}
 		parts = append(parts, p)
 	}

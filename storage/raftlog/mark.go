@@ -31,11 +31,6 @@ func (m Mark) IsOtherLog(earlier *Mark) bool {
 	return earlier != nil && m.Born != 0 && m.Born != earlier.Born
 }
 
-// IsReborn calls [Mark.IsOtherLog].
-//
-// Deprecated: Use IsOtherLog.
-func (m Mark) IsReborn(earlier *Mark) bool { return m.IsOtherLog(earlier) }
-
 // markBytes is the size of a stored Mark: its three numbers, big-endian.
 const markBytes = 3 * 8
 

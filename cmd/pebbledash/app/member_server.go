@@ -119,7 +119,6 @@ func open(ctx context.Context, env *Env) (server, error) {
 	s.hub = newHub(env, s.planes, s.memoryBytes)
 	s.meter = controlplanes.NewMeter(s.planes, c.PlaneQuotas, s.hub)
 	ver, _ := Version()
-	registerObsoleteMetrics(env.Registry)
 	if s.member, err = openMember(ctx, env, s.memberConfig(ver)); err != nil {
 		s.hub.Close()
 		s.cancel()

@@ -39,10 +39,3 @@ func operatorsConnections(s *operators.Server) prometheus.Collector {
 		return float64(s.Connections())
 	})
 }
-
-// registerObsoleteMetrics adds the metrics that a release has had, and that measure nothing today.
-func registerObsoleteMetrics(reg prometheus.Registerer) {
-	promauto.With(reg).NewCounter(prometheus.CounterOpts{
-		Name: "pebbledash_engine_disk_shaping_seconds_total", Help: "Obsolete, and always 0: a member does not delay its syncs for a throttled disk.",
-	})
-}

@@ -22,7 +22,8 @@ func TestReleasedMetrics(t *testing.T) {
 		was := describe(append(runAndScrape(t, old, 3), runAndScrape(t, old, 1)...))
 		require.Greater(t, len(was), 150)
 		for name, want := range was {
-			if !strings.HasPrefix(name, "go_") { // The go_ metrics depend on the Go version.
+			// The go_ metrics depend on the Go version. The other one was always 0.
+			if !strings.HasPrefix(name, "go_") && name != "pebbledash_engine_disk_shaping_seconds_total" {
 				require.Equal(t, want, is[name], name)
 			}
 		}
