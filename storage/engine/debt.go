@@ -39,6 +39,9 @@ type Debt struct {
 	Stalled time.Duration
 }
 
+// DebtCeiling returns the largest debt that counts, given Debt.MaxBytes.
+func DebtCeiling(maxBytes int64) int64 { return maxBytes * 5 / 4 }
+
 // debtMeter computes the [Debt]. Pebble's own metrics change only at the end of a flush, and block while the disk hangs.
 type debtMeter struct {
 	clock                   clock.Clock
@@ -96,7 +99,7 @@ func (m *debtMeter) commit(b *Batch) {
 	defer m.mu.Unlock()
 	m.waitingBytes += bytes
 	// A larger debt would only prolong the pause of heavy writers.
-	m.owedBytes = min(m.owedBytes+bytes*m.numExcessSublevels/sublevelsPerByte, m.maxBytes*5/4)
+	m.owedBytes = min(m.owedBytes+bytes*m.numExcessSublevels/sublevelsPerByte, DebtCeiling(m.maxBytes))
 }
 
 func (m *debtMeter) beginFlush(inputBytes int64) {

@@ -48,6 +48,9 @@
 //	fair.go           the order of waiting requests, which is fair between control planes and resources
 //	pacer.go          the budget of bytes in flight, which keeps a storm in its group
 //	debt.go           the wait for what the disks must still write, and for followers that lag
+//	debt_voters.go    the voter whose debt counts
+//	debt_flows.go     what each flow has written lately, and its room
+//	debt_queue.go     moves the requests with room to the front of the queue
 //	applier.go        applying committed entries to the state
 //
 //	entry.go          the kinds of entries, and their encoding

@@ -85,7 +85,7 @@ func TestDebtOfOtherVoters(t *testing.T) {
 	require.True(t, passes(large), "an unreachable voter holds nothing back")
 
 	p.debts.waiting = nil
-	p.ReportDebt(3, Debt{MaxBytes: maxBytes, Lag: hopelessLag})
+	p.ReportDebt(3, Debt{MaxBytes: maxBytes, Lag: ignoredLag})
 	require.True(t, passes(large))
 	p.ReportDebt(3, Debt{MaxBytes: maxBytes, Lag: 2 * maxLag})
 	require.False(t, passes(large))

@@ -35,6 +35,7 @@
 // The start, damage and repair:
 //
 //	guarded.go     connects the running member to storage/internal/guard
+//	repair.go      what operators learn and permit about repairs and faulty set-ups
 //	join.go        describes the cluster to a starting member, connects one that has joined, and replaces one
 //	force.go       --force-new-cluster
 //	raise.go       revisionRaise: raises the revision after a restore, or another loss of writes

@@ -1,0 +1,41 @@
+package group
+
+import "time"
+
+// moveAffordableFirst moves the requests for which the debt leaves room to the front of the queue, and returns their
+// number. The requests of each flow keep their order.
+func (g *Group) moveAffordableFirst(now time.Time) int {
+	roomOf := g.cfg.Pacer.roomOfFlows(g, now)
+	if roomOf == nil {
+		return len(g.queue)
+	}
+	rooms := map[Flow]int64{}
+	hasRoom := false
+	for i, p := range g.queue {
+		if i > 0 && p.Flow == g.queue[i-1].Flow {
+			continue
+		}
+		if _, ok := rooms[p.Flow]; !ok {
+			rooms[p.Flow] = roomOf(p)
+			hasRoom = hasRoom || rooms[p.Flow] > 0
+		}
+	}
+	if !hasRoom {
+		return 0
+	}
+	g.fair.sort(g.queue)
+	var others []*Proposal
+	var bytes int64
+	n := 0
+	for _, p := range g.queue {
+		if bytes >= rooms[p.Flow] {
+			others = append(others, p)
+			continue
+		}
+		bytes += int64(p.size)
+		g.queue[n] = p
+		n++
+	}
+	copy(g.queue[n:], others)
+	return n
+}
