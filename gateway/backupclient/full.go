@@ -10,7 +10,6 @@ import (
 	"io"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 
@@ -44,17 +43,15 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 		c.corruptEndpoints = append(c.corruptEndpoints, conn.Target())
 		return errCorruptAlarm
 	}
-	// Flag the backup as unconfirmed if the member has no quorum. Older members send neither head.Mark nor
-	// head.Unconfirmed, so test their quorum directly.
-	m.Unconfirmed = head.Unconfirmed || (head.Mark == nil && !hasQuorum(ctx, conn))
-	if mark := head.Mark; mark != nil {
-		m.Mark = backup.Mark{Revision: mark.Revision, Sum: mark.Sum, Lineage: mark.Lineage}
-		m.MemberTime = time.UnixMilli(head.Time).UTC()
-		if m.Line, err = c.chooseLine(ctx, client, m); err != nil {
-			return err
-		}
-	} else if c.onBegin != nil {
-		return errOldMember
+	mark := head.Mark
+	if mark == nil {
+		return errors.New("the member runs a release before v0.4.0: back it up with its own program, or upgrade it")
+	}
+	m.Unconfirmed = head.Unconfirmed
+	m.Mark = backup.Mark{Revision: mark.Revision, Sum: mark.Sum, Lineage: mark.Lineage}
+	m.MemberTime = time.UnixMilli(head.Time).UTC()
+	if m.Line, err = c.chooseLine(ctx, client, m); err != nil {
+		return err
 	}
 	// Request the member's HashKV now, because the backup's revision may be compacted by the end of the transfer.
 	var hashing errgroup.Group
@@ -72,17 +69,6 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 		return cmp.Or(ctx.Err(), err)
 	}
 	return nil
-}
-
-// quorumTimeout is how long hasQuorum waits for an answer.
-const quorumTimeout = 5 * time.Second
-
-// hasQuorum reports whether the member answers a linearizable read.
-func hasQuorum(ctx context.Context, conn *grpc.ClientConn) bool {
-	ctx, cancel := context.WithTimeout(ctx, quorumTimeout)
-	defer cancel()
-	_, err := pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Key: []byte{0}, CountOnly: true})
-	return err == nil
 }
 
 // receiver receives the files of a checkpoint.

@@ -40,10 +40,3 @@ func TestPeriod(t *testing.T) {
 		})
 	}
 }
-
-// An older member sends no start, so its history must still begin at Since.
-func TestIncludeGapsOfOlderMember(t *testing.T) {
-	h := &historypb.Head{Since: 20}
-	IncludeGaps(h)
-	require.EqualValues(t, 20, h.Since)
-}

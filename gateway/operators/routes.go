@@ -129,10 +129,6 @@ func (rt *router) addOpenAPI(version string) {
 // reported by gateway/serving/health.
 func (rt *router) addProbes(ctx context.Context) {
 	checks := []healthz.HealthChecker{healthz.PingHealthz, healthz.LogHealthz}
-	// These two checks always pass. They exist only to keep the URLs of earlier releases working.
-	for _, name := range []string{"max-in-flight-filter", "storage-object-count-tracker-hook"} {
-		checks = append(checks, healthz.NamedCheck("poststarthook/"+name, healthz.PingHealthz.Check))
-	}
 	healthz.InstallHandler(rt, checks...)
 	healthz.InstallLivezHandler(rt, checks...)
 	healthz.InstallReadyzHandler(rt, append(checks, healthz.NamedCheck("shutdown", func(*http.Request) error { return ctx.Err() }))...)

@@ -72,8 +72,8 @@ func (f Folder) PlanRevert(ctx context.Context, c clock.Clock) (RevertResult, er
 	}
 	var o outcome
 	err = readJSON(f.path(outcomeName), &o)
-	if o.Result.DatabaseBytes == 0 {
-		o.Result.Unchecked = []string{"the members' disks and data, because this member runs an older release"}
+	if err == nil && o.Result.DatabaseBytes == 0 {
+		err = errors.New("the member has checked nothing: upgrade it to v0.4.0 or later")
 	}
 	return o.Result, err
 }

@@ -11,7 +11,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
@@ -21,7 +20,7 @@ const checkTimeout = 20 * time.Minute
 
 // A RevertResult describes what etcd gets. Its JSON is part of the file format.
 type RevertResult struct {
-	// DatabaseBytes is the size of etcd's database. It is 0 if an older release has given the result.
+	// DatabaseBytes is the size of etcd's database.
 	DatabaseBytes int64 `json:"database_bytes"`
 	// QuotaBytes is [Folder.QuotaBytes].
 	QuotaBytes int64 `json:"quota_bytes"`
@@ -68,9 +67,7 @@ func (f Folder) checkCluster(ctx context.Context, m *member.Member, cfg *member.
 	}
 	asks.Wait()
 	for i, answer := range answers {
-		if errors.Is(answer, errors.ErrUnsupported) && members[i].ID != m.Status().MemberID {
-			res.Unchecked = append(res.Unchecked, "the disk of "+nameOf(members[i])+", which runs an older release")
-		} else if answer != nil {
+		if answer != nil {
 			err = errors.Join(err, fmt.Errorf("%s cannot take part: %w", nameOf(members[i]), answer))
 		}
 	}
@@ -100,11 +97,6 @@ func checkCanRevert(ctx context.Context, m *member.Member, cfg *member.Config, o
 	if other.ID != m.Status().MemberID {
 		if !m.IsConnected(other.ID) {
 			return errors.New("is not running: start or remove that member")
-		}
-		if level, err := m.FormatsOf(ctx, other.ID); err != nil {
-			return fmt.Errorf("does not tell its version (%w): start or upgrade that member", err)
-		} else if level < group.HeadFormats {
-			return errors.New("runs a release that cannot revert: upgrade that member")
 		}
 	} else if len(m.Members()) == 1 || slices.Equal(other.PeerURLs, cfg.PeerURLs) {
 		return nil

@@ -13,17 +13,14 @@ func TestBadMessages(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.closeAll()
 	a := c.elect(1)
-	placeholder := []byte{0, 0, 0, 0, 7}
 	position := func(index, term uint64, data []byte) *raftpb.Entry {
 		return &raftpb.Entry{Index: &index, Term: &term, Data: data}
 	}
 	for name, m := range map[string]*raftpb.Message{
-		"an entry without its data":             {Type: raftpb.MsgApp.Enum(), Entries: []*raftpb.Entry{position(10, 2, placeholder)}},
 		"a gap":                                 {Type: raftpb.MsgApp.Enum(), Entries: []*raftpb.Entry{position(11, 2, nil)}},
 		"a term that goes back":                 {Type: raftpb.MsgApp.Enum(), Entries: []*raftpb.Entry{position(10, 1, nil)}},
 		"a term after that of the message":      {Type: raftpb.MsgApp.Enum(), Entries: []*raftpb.Entry{position(10, 9, nil)}},
 		"a proposal without an entry":           {Type: raftpb.MsgProp.Enum()},
-		"a proposal without its data":           {Type: raftpb.MsgProp.Enum(), Entries: []*raftpb.Entry{{Data: placeholder}}},
 		"a change that cannot be read":          {Type: raftpb.MsgProp.Enum(), Entries: []*raftpb.Entry{{Type: raftpb.EntryConfChange.Enum(), Data: []byte{255}}}},
 		"a question that is not for others":     {Type: raftpb.MsgReadIndex.Enum()},
 		"an answer that is not for this member": {Type: raftpb.MsgReadIndexResp.Enum()},

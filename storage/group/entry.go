@@ -4,8 +4,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-
-	"go.etcd.io/raft/v3/raftpb"
 )
 
 // An entry's data begins with two bytes: entryFormat and the entry's kind. The table shows the fields that follow for
@@ -152,11 +150,4 @@ func decodeEntryInto(scratch, data []byte) (entry, error) {
 		e.others = data[length:]
 	}
 	return e, nil
-}
-
-// isPlaceholder reports whether e holds the five bytes that an older release may send by mistake in place of an entry's
-// data. No real entry begins with a zero byte.
-func isPlaceholder(e *raftpb.Entry) bool {
-	d := e.GetData()
-	return len(d) == 5 && d[0] == 0
 }

@@ -28,9 +28,6 @@ func (g *Group) Step(m *raftpb.Message) {
 var (
 	errEmptyProposal = errors.New("the proposal is empty")
 	errLocalMessage  = errors.New("unexpected ReadIndex message from another member")
-	// errPlaceholder means that another member sent an entry without filling in its data (see isPlaceholder). Only
-	// older releases do that.
-	errPlaceholder = errors.New("a received raft entry contains a placeholder instead of its data")
 )
 
 // check returns an error if a message is not safe to pass to raft.
@@ -58,9 +55,6 @@ func checkAppend(m *raftpb.Message) error {
 				"want index %d and a term between %d and %d",
 				e.GetIndex(), e.GetTerm(), index, term, m.GetTerm())
 		}
-		if isPlaceholder(e) {
-			return errPlaceholder
-		}
 		term = e.GetTerm()
 	}
 	return nil
@@ -71,9 +65,6 @@ func checkProposal(entries []*raftpb.Entry) error {
 		return errEmptyProposal
 	}
 	for _, e := range entries {
-		if isPlaceholder(e) {
-			return errPlaceholder
-		}
 		if e.GetType() != raftpb.EntryNormal {
 			if _, _, _, err := decodeConf(e); err != nil {
 				return err

@@ -16,11 +16,6 @@ func (m *Member) TimeOf(id uint64) (time.Time, bool) { return m.clocks.TimeOf(id
 // Formats calls [formats.Tracker.Level].
 func (m *Member) Formats() group.Formats { return m.formats.Level() }
 
-// FormatsOf calls [formats.Raiser.NewestOf].
-func (m *Member) FormatsOf(ctx context.Context, id uint64) (group.Formats, error) {
-	return m.raiser.NewestOf(ctx, id)
-}
-
 // MoveLeader calls [leadership.Handover.MoveLeader].
 func (m *Member) MoveLeader(ctx context.Context, to uint64) error {
 	return m.handover.MoveLeader(ctx, to)

@@ -99,16 +99,12 @@ func Retire(dir string, id uint64) error {
 // SetRevertCheck sets the function that answers the other members' calls of [Member.AskCanRevert].
 func (m *Member) SetRevertCheck(check func(context.Context) error) { m.revertCheck.Store(&check) }
 
-// AskCanRevert returns the reason why another member could not return to etcd now. It returns errors.ErrUnsupported if
-// that member runs an older release.
+// AskCanRevert returns the reason why another member could not return to etcd now.
 func (m *Member) AskCanRevert(ctx context.Context, id uint64) error {
 	if m.network.Peers() == nil {
 		return peer.ErrNotSent
 	}
 	reason, err := m.network.Peers().Call(ctx, id, peerapi.MethodCanRevert, nil)
-	if _, isRefused := errors.AsType[*peer.RemoteError](err); isRefused {
-		return errors.ErrUnsupported // serveCanRevert never fails.
-	}
 	if err != nil {
 		return fmt.Errorf("it does not answer: %w", err)
 	}

@@ -32,9 +32,8 @@ func FuzzDebt(f *testing.F) {
 	f.Add(int64(1), int64(0), int64(0), false, []byte{1, 0, 0, 0})
 	f.Add(int64(-1), int64(1), int64(0), false, []byte{})
 	f.Add(int64(1<<50), int64(1), int64(0), false, []byte{})
-	f.Add(int64(1), int64(1), int64(-1), false, []byte{})
 	isValid := func(d group.Debt) bool {
-		return min(d.Bytes, int64(d.Lag)) >= 0 && d.MaxBytes > 0 && max(d.Bytes, d.MaxBytes) < 1<<50
+		return d.Bytes >= 0 && d.MaxBytes > 0 && max(d.Bytes, d.MaxBytes) < 1<<50
 	}
 	f.Fuzz(func(t *testing.T, bytes, maxBytes, lag int64, isWriting bool, rest []byte) {
 		want := group.Debt{Bytes: bytes, MaxBytes: maxBytes, Lag: time.Duration(lag), IsWriting: isWriting}

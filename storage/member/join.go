@@ -19,11 +19,15 @@ import (
 
 func (h handler) serveJoin(ctx context.Context, payload []byte) ([]byte, error) {
 	m := h.m
+	q, err := peerapi.DecodeQuestion(payload)
+	if err != nil {
+		return nil, err
+	}
 	if err := m.roster.AwaitReplay(ctx); err != nil {
 		return nil, peerapi.ToRemote(err)
 	}
 	answer := m.roster.Describe()
-	if q := peerapi.DecodeQuestion(payload); q.IsJoining {
+	if q.IsJoining {
 		// Do not wait long for the sequencer. The cluster may have no quorum without the joining member, and then no
 		// sequencer can be elected until this request is answered.
 		ctx, cancel := context.WithTimeout(ctx, m.cfg.electionTimeout())

@@ -221,10 +221,7 @@ func (m *Member) startWorkers() {
 			m.env.Run(m.connectAfterJoin)
 		}
 	}
-	m.env.Run(func(ctx context.Context) {
-		m.publisher.run(ctx)
-		m.publisher.keepHome(ctx)
-	})
+	m.env.Run(m.publisher.run)
 	m.env.Run(m.recovery.Run)
 	m.env.Run(m.recovery.KeepCopies)
 	m.env.Run(m.fileCheck.Run)

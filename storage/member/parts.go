@@ -19,6 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/internal/leasing"
 	"github.com/pebbledash/pebbledash/storage/internal/link"
 	"github.com/pebbledash/pebbledash/storage/internal/membership"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 	"github.com/pebbledash/pebbledash/storage/internal/records"
 	"github.com/pebbledash/pebbledash/storage/internal/replication"
 	"github.com/pebbledash/pebbledash/storage/internal/retention"
@@ -78,7 +79,7 @@ func (m *Member) newPeers() *peer.Transport {
 	ticksPerPulse := max(m.cfg.ElectionTicks/5, 1)
 	return peer.New(peer.Config{
 		ClusterID: m.env.ID.ClusterID, MemberID: m.env.ID.MemberID,
-		Handler: h, HandleBatch: h.serveBatch, OnCallsDone: h.onCallsDone,
+		Handler: h, HandleBatch: h.serveBatch, OnCallsDone: h.onCallsDone, ReleaseProbe: peerapi.MethodPlaceReports,
 		Listeners: m.cfg.PeerListeners, TLSOnly: m.cfg.PeerTLSOnly, Dial: m.cfg.dialConfig(),
 		FirstState: string(m.replicas.Origin.Encode()), AdmitFirstState: m.replicas.Origin.Admit,
 		Logger: m.cfg.Logger, Clock: m.cfg.Clock, Registerer: m.cfg.Registerer,

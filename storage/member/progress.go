@@ -3,8 +3,8 @@ package member
 import "encoding/binary"
 
 const (
-	// progressGroup is a dummy raft group ID that marks the messages of [Member.RequestProgress]. Older releases see an
-	// unknown group, and ignore these messages. The value is part of the protocol between members.
+	// progressGroup is a dummy raft group ID that marks the messages of [Member.RequestProgress].
+	// The value is part of the protocol between members.
 	progressGroup = 0
 	// maxProgressKeyBytes limits the length of the key passed to RequestProgress. That key is a resource's root key,
 	// such as /registry/pods. The longest root keys have about 320 bytes.

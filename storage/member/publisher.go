@@ -3,7 +3,6 @@ package member
 import (
 	"context"
 	"slices"
-	"time"
 
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/formats"
@@ -69,20 +68,6 @@ func (p *publisher) run(ctx context.Context) {
 	}
 }
 
-// keepHome publishes the member's home again below each new sequencer, until the cluster has all of it. A sequencer of an
-// older release drops the fields that it does not know.
-func (p *publisher) keepHome(ctx context.Context) {
-	for tried := uint64(0); ctx.Err() == nil; {
-		changed := p.seq.Changed()
-		self, found := identity.Find(p.roster.List(), p.env.ID.MemberID)
-		term := p.replicas.Core.Status().Term
-		if found && self.Home != p.homeAfter(self.Home) && term != tried && p.tryPublish(ctx) == nil {
-			tried = term
-		}
-		_ = p.env.Await(ctx, changed, homeInterval)
-	}
-}
-
 // homeAfter returns the home to publish, given the one that the cluster knows. The arrival stays while the member has the same
 // places.
 func (p *publisher) homeAfter(known identity.Home) identity.Home {
@@ -92,9 +77,6 @@ func (p *publisher) homeAfter(known identity.Home) identity.Home {
 	}
 	return home
 }
-
-// homeInterval is the longest time between two rounds of keepHome.
-const homeInterval = time.Minute
 
 // awaitRecords waits until this member has the latest records, such as users and alarms. It waits for an index in
 // core's log, because a change to a record creates no revision.

@@ -34,4 +34,3 @@ var ErrCannotPermit = membership.ErrCannotPermit
 func (m *Member) PermitRepair(ctx context.Context, name string, isDryRun bool) (RepairPermit, error) {
 	return m.permits.Permit(ctx, name, isDryRun)
 }
-

@@ -174,7 +174,7 @@ func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) 
 		}
 	}
 	if refused == nil {
-		if err := t.cfg.Handler.Admit(h.from); err != nil {
+		if err := t.admitSender(h.from); err != nil {
 			f := failureOf(err)
 			refused = &f
 		}

@@ -26,6 +26,8 @@ type callback struct {
 	raw net.Conn
 	// release unblocks acceptCallback, the gRPC handler that keeps the stream open.
 	release func()
+	// version is the protocol version, once the handshake is done.
+	version byte
 }
 
 func (c *callback) cut() { _ = c.raw.Close() }
@@ -42,7 +44,7 @@ func (*callback) watch(context.Context, *Config, func(time.Duration)) {}
 // returned stream has completed its handshake. It is closed when ctx is done.
 func (p *peer) askForCallback(ctx context.Context, method string) (*callback, error) {
 	in := p.t.inbound(p.id)
-	if in == nil || in.version < callbackVersion || in.out.push(record{kind: recordCallBack}, false) != nil {
+	if in == nil || in.out.push(record{kind: recordCallBack}, false) != nil {
 		return nil, errNoCallback
 	}
 	limit, cancel := context.WithTimeout(ctx, p.t.cfg.Dial.Timeout)
@@ -58,7 +60,7 @@ func (p *peer) askForCallback(ctx context.Context, method string) (*callback, er
 	defer context.AfterFunc(limit, c.cut)()
 	err := c.SendMsg(outgoing([]byte(method)))
 	if err == nil {
-		err = p.hello().handshake(c)
+		c.version, err = p.hello().handshake(c)
 	}
 	if err != nil {
 		c.close()
@@ -87,7 +89,7 @@ func (t *Transport) acceptCallback(st stream, raw net.Conn) error {
 	defer cancel()
 	released := make(chan struct{})
 	select {
-	case p.callbacks <- &callback{st, raw, sync.OnceFunc(func() { close(released) })}:
+	case p.callbacks <- &callback{stream: st, raw: raw, release: sync.OnceFunc(func() { close(released) })}:
 		// Returning would end the stream, so wait for callback.close.
 		<-released
 	case <-limit.Done(): // This member is no longer waiting for the stream.

@@ -29,7 +29,7 @@ const (
 func (p *peer) keepControl(s *outbound) {
 	ctx := s.stream.Context()
 	for pause := p.t.cfg.RedialMin; ; pause = min(2*pause, p.t.cfg.RedialMax) {
-		if in := p.t.inbound(p.id); in != nil && in.version >= controlVersion {
+		if p.t.inbound(p.id) != nil {
 			err := p.runControl(ctx, s)
 			p.log.Debug("a control connection to a member has ended", slog.Any("error", err))
 		}

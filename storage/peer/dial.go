@@ -121,6 +121,8 @@ type link struct {
 	cc *grpc.ClientConn
 	// cancel ends the gRPC stream that runs on this connection.
 	cancel context.CancelFunc
+	// version is the protocol version, once the handshake is done.
+	version byte
 	// conn is the raw connection below TLS, or nil before the first dial has succeeded.
 	conn atomic.Pointer[countingConn]
 	// isLookingUp is set from the start of a dial until its host's name has been looked up.
@@ -282,7 +284,8 @@ func (d *dialer) exchange(ctx context.Context, l *link, method string, h hello) 
 	if err != nil {
 		return nil, err
 	}
-	return s, h.handshake(s)
+	l.version, err = h.handshake(s)
+	return s, err
 }
 
 // afterFunc is like [time.AfterFunc], but uses the given clock. The returned function must be called exactly once. That

@@ -33,6 +33,7 @@
 //	accept.go      the gRPC server: TLS handshakes, the connection limit, and admitting a member
 //	refusals.go    throttled logging of refused connections
 //	greet.go       the greeting's messages, and their checks of version, cluster and member
+//	release.go     refuses members that are older than the previous release
 //	callback.go    connections that the other member opens on request
 //	control.go     the control connection
 //	tick.go        the periodic work, and the messages that share a frame
@@ -79,7 +80,8 @@
 // # The protocol
 //
 // This is the protocol between members. Change it only with a new version. Fixed-width numbers are
-// big-endian. All other numbers are unsigned varints.
+// big-endian. All other numbers are unsigned varints. Versions 3 and 4 have the same messages. Version 4
+// only says that the member is newer than v0.4.0.
 //
 // The method pebbledash.Peer/Talk is a stream. After a greeting (see below), it carries frames:
 //
@@ -90,8 +92,8 @@
 //	         4 cancel    id
 //	         5 reply     id, length, payload
 //	         6 failure   id, class byte, code byte, length, message
-//	         7 call back (since version 2)
-//	         8 pulse         length, payload (since version 3, like the following)
+//	         7 call back
+//	         8 pulse         length, payload
 //	         9 relayed       group, kind byte (1, 2 or 8), length, path, payload
 //	        10 relayed call  id, method byte, length, path, payload
 //	path     count byte, member IDs (8 bytes each) from the sender to the receiver

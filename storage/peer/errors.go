@@ -66,6 +66,9 @@ func failureOf(err error) failure {
 	case errors.As(err, &remote):
 		f.code = remote.Code
 		f.message = remote.Message
+	case errors.Is(err, ErrOldRelease):
+		f.class = classVersion
+		f.message = err.Error()
 	case errors.Is(err, ErrBusy):
 		f.class = classBusy
 	default:

@@ -7,12 +7,8 @@ import (
 
 // version and oldestVersion are the newest and the oldest supported version of the protocol.
 const (
-	version       = 3
-	oldestVersion = 1
-	// callbackVersion is the first protocol version in which a member can ask another member to dial it back.
-	callbackVersion = 2
-	// controlVersion is the first protocol version with control connections and detours.
-	controlVersion = 3
+	version       = 4
+	oldestVersion = 3
 )
 
 // wrongClusterRemedy tells the operator how to fix a cluster ID mismatch. Both members log it, because either may be
@@ -70,7 +66,9 @@ func (h hello) check(cluster, member uint64) *failure {
 		return &failure{class: class, message: fmt.Sprintf(format, args...)}
 	}
 	switch {
-	case h.newest < oldestVersion || h.oldest > version:
+	case h.newest < oldestVersion:
+		return new(failureOf(ErrOldRelease))
+	case h.oldest > version:
 		return refuse(classVersion, "incompatible peer protocol versions: the receiving member supports %d to %d, but "+
 			"the connecting member supports %d to %d",
 			oldestVersion, version, h.oldest, h.newest)
@@ -94,16 +92,20 @@ func (h hello) welcome() []byte {
 	return binary.BigEndian.AppendUint64(b, h.to)
 }
 
-// handshake sends h as the stream's first message, and checks the answer.
-func (h hello) handshake(s stream) error {
+// handshake sends h as the stream's first message, and checks the answer. It returns the stream's protocol version.
+func (h hello) handshake(s stream) (byte, error) {
 	if err := s.SendMsg(outgoing(h.encode())); err != nil {
-		return err
+		return 0, err
 	}
 	var m message
 	if err := s.RecvMsg(&m); err != nil {
-		return err
+		return 0, err
 	}
-	return h.checkAnswer(m.take())
+	answer := m.take()
+	if err := h.checkAnswer(answer); err != nil {
+		return 0, err
+	}
+	return answer[1], nil
 }
 
 // checkAnswer returns an error if the other side refused the handshake, or is not the expected member.

@@ -16,8 +16,6 @@ type inbound struct {
 	lane lane
 	// control is the newest control connection that belongs to this main connection, or nil.
 	control atomic.Pointer[inbound]
-	// version is the protocol version of the connection.
-	version byte
 	// finished is closed when the connection delivers no more input.
 	finished chan struct{}
 	// newCalls holds the calls decoded from the current frame. Only the reader goroutine uses it and held.
@@ -51,7 +49,7 @@ func (t *Transport) serveTalk(st stream, raw net.Conn) error {
 	}
 	// Call Admit again, in case the peer was removed since the first call. RemovePeer closes only registered
 	// connections, so it may have missed this one. A peer that is refused here learns the reason when it dials again.
-	if err := t.cfg.Handler.Admit(from); err != nil {
+	if err := t.admitSender(from); err != nil {
 		return err
 	}
 	if err := st.SendMsg(outgoing(h.welcome())); err != nil {
@@ -86,7 +84,6 @@ func (t *Transport) newInbound(h hello, st stream, raw net.Conn, l lane) *inboun
 		},
 		lane:     l,
 		ctx:      ctx,
-		version:  min(version, h.newest),
 		finished: make(chan struct{}),
 		active:   map[uint64]*Incoming{},
 	}

@@ -14,6 +14,8 @@ type outbound struct {
 	url   string
 	since time.Time
 	calls callTable
+	// version is the protocol version of a main connection.
+	version byte
 	// control is the control connection that belongs to this main connection, or nil.
 	control atomic.Pointer[outbound]
 	// finishedCalls holds the asynchronous calls whose replies arrived in the current gRPC message. Only the reader

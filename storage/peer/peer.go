@@ -32,6 +32,8 @@ type peer struct {
 	// callbackSem limits the connections that this member opens at the peer's request.
 	callbackSem chan struct{}
 
+	// isTooOld is set while the peer is refused for its release (see release.go).
+	isTooOld atomic.Bool
 	// session is the current connection, or nil if there is none. It is written under mu.
 	session atomic.Pointer[outbound]
 
@@ -208,7 +210,9 @@ func (p *peer) connect() (s *outbound, allRefused bool) {
 		l, stream, err := p.t.dialer.greet(p.ctx, url, talkMethod, p.hello())
 		if err == nil {
 			clear(p.failures)
-			return p.newSession(url, l, stream, maxQueuedBytes), false
+			s = p.newSession(url, l, stream, maxQueuedBytes)
+			s.version = l.version
+			return s, false
 		}
 		if p.ctx.Err() != nil {
 			return nil, false
@@ -219,7 +223,9 @@ func (p *peer) connect() (s *outbound, allRefused bool) {
 	}
 	c, err := p.askForCallback(p.ctx, talkMethod)
 	if err == nil {
-		return p.newSession(callbackURL, c, c, maxQueuedBytes), false
+		s = p.newSession(callbackURL, c, c, maxQueuedBytes)
+		s.version = c.version
+		return s, false
 	}
 	if errors.As(err, new(*refusedError)) {
 		p.reportConnectFailure(callbackURL, err, false)
@@ -323,6 +329,17 @@ func (p *peer) runSession(s *outbound) {
 		s.link.watch(s.stream.Context(), &p.t.cfg, func(d time.Duration) { rtt.Observe(d.Seconds()) })
 	})
 
+	broke := make(chan error, 1)
+	ends.Go(func() {
+		broke <- p.readReplies(s)
+		s.cut()
+	})
+	if err := p.checkRelease(s); err != nil {
+		p.log.Debug("a connection to a member has ended unused", slog.Any("error", err))
+		s.out.close()
+		return
+	}
+
 	p.begin(s)
 	ends.Go(func() { p.keepControl(s) })
 	active := p.t.metrics.active.WithLabelValues(p.t.metrics.local, formatID(p.id))
@@ -330,7 +347,7 @@ func (p *peer) runSession(s *outbound) {
 	p.log.Info("connected to a member", slog.String("url", s.url))
 	p.t.cfg.Handler.Connected(p.id)
 
-	err := p.readReplies(s)
+	err := <-broke
 
 	p.end(s, err)
 	active.Dec()

@@ -25,7 +25,7 @@ type hop struct {
 }
 
 // unwrap decodes a relayed payload that a neighbor has delivered. It returns an error that matches ErrProtocol, or the
-// result of Handler.Admit for the sender.
+// result of admitSender for the sender.
 func (t *Transport) unwrap(neighbor uint64, wrapped []byte) (hop, error) {
 	p, payload, err := cutPath(wrapped)
 	i := slices.Index(p, t.cfg.MemberID)
@@ -36,7 +36,7 @@ func (t *Transport) unwrap(neighbor uint64, wrapped []byte) (hop, error) {
 	if i+1 < len(p) {
 		h.next = p[i+1]
 	}
-	return h, t.cfg.Handler.Admit(h.sender)
+	return h, t.admitSender(h.sender)
 }
 
 // receiveRelayed delivers a one-way record, or passes it on.

@@ -59,7 +59,7 @@ func newRogue(t *testing.T, greetedWithin time.Duration) *rogue {
 	h := blockingHandler{make(chan error, 1)}
 	tr := New(Config{
 		ClusterID: 1, MemberID: 2, Handler: h, Listeners: []net.Listener{l},
-		Dial: DialConfig{Timeout: greetedWithin}, MaxCalls: 2,
+		Dial: DialConfig{Timeout: greetedWithin}, MaxCalls: 2, ReleaseProbe: testProbe,
 	})
 	served := make(chan error, 1)
 	go func() { served <- tr.Serve() }()
@@ -103,8 +103,8 @@ func TestGreetingsThatAreRefused(t *testing.T) {
 			h.oldest = version + 1
 		}, ErrVersionMismatch},
 		"older": {func(h *hello) {
-			h.newest = 0
-			h.oldest = 0
+			h.newest = 2
+			h.oldest = 1
 		}, ErrVersionMismatch},
 		"cluster":  {func(h *hello) { h.cluster = 3 }, ErrClusterMismatch},
 		"receiver": {func(h *hello) { h.to = 9 }, ErrMemberMismatch},
@@ -128,9 +128,9 @@ func TestAnswersToGreetings(t *testing.T) {
 	require.NoError(t, h.checkAnswer(h.welcome()))
 	require.ErrorIs(t, h.checkAnswer(nil), ErrProtocol)
 	require.ErrorIs(t, h.checkAnswer([]byte{classNone, 1, 2}), ErrProtocol)
-	require.ErrorIs(t, h.checkAnswer(hello{0, 0, 1, 7, 2, ""}.welcome()), ErrVersionMismatch)
-	require.ErrorIs(t, h.checkAnswer(hello{1, 1, 3, 7, 2, ""}.welcome()), ErrClusterMismatch)
-	require.ErrorIs(t, h.checkAnswer(hello{1, 1, 1, 7, 9, ""}.welcome()), ErrMemberMismatch)
+	require.ErrorIs(t, h.checkAnswer(hello{2, 1, 1, 7, 2, ""}.welcome()), ErrVersionMismatch)
+	require.ErrorIs(t, h.checkAnswer(hello{version, oldestVersion, 3, 7, 2, ""}.welcome()), ErrClusterMismatch)
+	require.ErrorIs(t, h.checkAnswer(hello{version, oldestVersion, 1, 7, 9, ""}.welcome()), ErrMemberMismatch)
 	require.ErrorIs(t, h.checkAnswer([]byte{99, 0}), ErrProtocol)
 }
 
@@ -229,21 +229,6 @@ func TestSnapshotStreamEndsEarly(t *testing.T) {
 	require.ErrorAs(t, err, new(*RemoteError))
 }
 
-// TestOlderMemberIsNotAskedToCallBack checks that a member of an older release is never asked to dial back. It would
-// not understand the request, and would close the connection.
-func TestOlderMemberIsNotAskedToCallBack(t *testing.T) {
-	for newest, want := range map[byte]int64{callbackVersion - 1: 0, callbackVersion: 1} {
-		r := newRogue(t, time.Minute)
-		r.hello.newest = newest
-		r.stream(t, talkMethod)
-		ended, end := context.WithCancel(t.Context())
-		end()
-		_, err := newPeer(r.target, r.hello.from, nil).askForCallback(ended, talkMethod)
-		require.ErrorIs(t, err, errNoCallback)
-		require.EqualValues(t, want, r.target.inbound(r.hello.from).out.numPushed)
-	}
-}
-
 func TestCallbackRejectsWrongMember(t *testing.T) {
 	r := newRogue(t, time.Minute)
 	r.target.SetPeer(7, nil)
@@ -254,7 +239,8 @@ func TestCallbackRejectsWrongMember(t *testing.T) {
 		c := <-r.target.peer(7).callbacks
 		t.Cleanup(c.close)
 		require.NoError(t, c.SendMsg(outgoing([]byte(method))))
-		require.ErrorIs(t, hello{version, oldestVersion, 1, 3, 7, ""}.handshake(c), ErrMemberMismatch)
+		_, err := hello{version, oldestVersion, 1, 3, 7, ""}.handshake(c)
+		require.ErrorIs(t, err, ErrMemberMismatch)
 	}
 }
 

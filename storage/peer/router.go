@@ -15,7 +15,7 @@ const maxMissedPulses = 3
 // router finds detours: paths to the members to which this member has no working link.
 //
 // A link works while pulses cross it in both directions. Each pulse lists the sender's paths, and the receiver extends
-// them by itself. A member of an older release sends no pulses, so it is never part of a detour.
+// them by itself.
 type router struct {
 	t *Transport
 	// process is a random name of this process. It tells the other end of a detour when this member has restarted.

@@ -19,8 +19,7 @@ const (
 	snapshotHeader = 1
 	snapshotChunk  = 2
 	snapshotEnd    = 3
-	// A chunk larger than Config.MaxChunkBytes is sent as snapshotPart messages and a final snapshotChunk. Members that
-	// run an older release do not know snapshotPart, but they cannot receive so large a chunk anyway.
+	// A chunk larger than Config.MaxChunkBytes is sent as snapshotPart messages and a final snapshotChunk.
 	snapshotPart = 4
 	// snapshotRelayedHeader replaces snapshotHeader on a detour.
 	snapshotRelayedHeader = 5

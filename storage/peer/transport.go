@@ -68,6 +68,8 @@ type Config struct {
 	// AdmitFirstState, if set, checks a connecting member's non-empty FirstState. An error refuses the connection with
 	// ErrClusterMismatch.
 	AdmitFirstState func(theirs string) error
+	// ReleaseProbe, if not 0, is a method that v0.4.0 answers without a payload, and that older releases refuse.
+	ReleaseProbe byte
 	// HandleBatch, if set, receives the requests that have arrived together from one member. It must not block, and
 	// never runs concurrently for one connection. Each request must be completed exactly once, with Answers.Add or
 	// Incoming.Serve.

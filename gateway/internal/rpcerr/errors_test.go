@@ -33,7 +33,6 @@ var untranslatedErrors = map[string]string{
 	"evaluate.ErrDrain":             "the group then waits",
 	"evaluate.ErrRecordsChanged":    "the caller checks or writes again",
 	"group.ErrNoReplica":            "--force-new-cluster fails with it",
-	"member.ErrNoReports":           "only the console asks for reports",
 	"member.ErrLocked":              "only opening the member returns it",
 	"member.ErrReplaced":            "it stops the member",
 	"member.ErrNoPeers":             "only opening the member returns it",

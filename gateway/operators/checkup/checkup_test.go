@@ -170,10 +170,6 @@ func TestFindings(t *testing.T) {
 		{func(c *cluster) { c[2].isDown = true }, "warn [m3] The member is down, or cannot be reached from this one."},
 		{func(c *cluster) { c[2].repair.Step = member.RepairWaiting }, "warn [m3] The member cannot use its data, and waits for its repair."},
 		{func(c *cluster) { c[2].askErr = context.DeadlineExceeded }, "warn [m3] The member is running, but has not reported its status."},
-		{
-			func(c *cluster) { c[2].askErr = member.ErrNoReports },
-			"warn [m3] The member runs an older version, which does not report its disk, certificates and clock.",
-		},
 		{func(c *cluster) { c[1].groupErr = errors.New("no leader is known") }, "bad [m2] Raft group pods is not ready: no leader is known."},
 		{func(c *cluster) {
 			c[0].leader = 0

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -139,19 +138,14 @@ func (m *Monitor) fetchReport(ctx context.Context, other *Member) {
 	reply, err := m.cfg.Source.AskReport(ctx, other.ID)
 	answered := m.cfg.Clock.Now()
 	var r Report
-	switch {
-	case errors.Is(err, member.ErrNoReports):
-		other.markAbsent("older version", "The member runs an older version, which does not report its disk, certificates and clock.",
-			"Upgrade it. Until then, use its own /readyz and metrics.")
-	case err != nil || json.Unmarshal(reply, &r) != nil:
-		// Nothing to do here: Member.addFindings will later note that the health report is missing.
-	default:
-		other.Report = &r
-		other.Behind = max(0, closed-r.Revision)
-		// If the clocks agree, r.Time lies between the time of the request and the time of the reply. The offset is how
-		// far r.Time lies outside this interval.
-		other.ClockOffset = max(0, r.Time.Sub(answered)) + min(0, r.Time.Sub(asked))
+	if err != nil || json.Unmarshal(reply, &r) != nil {
+		return // Member.addFindings will note that the health report is missing.
 	}
+	other.Report = &r
+	other.Behind = max(0, closed-r.Revision)
+	// If the clocks agree, r.Time lies between the time of the request and the time of the reply. The offset is how
+	// far r.Time lies outside this interval.
+	other.ClockOffset = max(0, r.Time.Sub(answered)) + min(0, r.Time.Sub(asked))
 }
 
 func (m *Member) markAbsent(reason, summary, advice string) {

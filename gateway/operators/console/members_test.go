@@ -17,7 +17,7 @@ func TestFindings(t *testing.T) {
 	require.Equal(t, cell{"critical", checkup.Bad}, cells["condition"])
 	require.Equal(t, cell{"1.0 MiB (2%)", checkup.Bad}, cells["disk"])
 	require.Equal(t, cell{"in sync", checkup.Good}, cells["clock"])
-	cells = condition(&checkup.Member{AbsenceReason: "older version", Findings: []checkup.Finding{{Level: checkup.Warn}}})
-	require.Equal(t, cell{"older version", checkup.Warn}, cells["condition"])
+	cells = condition(&checkup.Member{AbsenceReason: "not connected", Findings: []checkup.Finding{{Level: checkup.Warn}}})
+	require.Equal(t, cell{"not connected", checkup.Warn}, cells["condition"])
 	require.Equal(t, cell{"–", checkup.Good}, cells["clock"])
 }

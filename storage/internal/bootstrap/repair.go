@@ -111,8 +111,8 @@ func (b *bootstrap) refuse(ctx context.Context, step startup.Step) error {
 	}
 	calls.Wait()
 	if !isNoted.Load() {
-		return fmt.Errorf("%w (but no other member has noted the new place; if they run an older release, replace this "+
-			"member instead: etcdctl member remove %s, etcdctl member add)", step.Reason, identity.FormatID(step.Report.ID))
+		return fmt.Errorf("%w (but no other member has noted the new place: check that they can be reached, and start "+
+			"this member again)", step.Reason)
 	}
 	return step.Reason
 }
@@ -169,9 +169,6 @@ func (b *bootstrap) request(ctx context.Context, q peerapi.ReplaceRequest) (_ pe
 			return answer, err
 		case err == nil:
 			refusal = errors.New(answer.Refusal)
-		case peerapi.HasCode(err, 0):
-			refusal = fmt.Errorf("the member at %s runs an older version, which cannot replace members; replace this "+
-				"member by hand, or upgrade the leader", a.URL)
 		default:
 			refusal = cmp.Or(refusal, err)
 		}

@@ -86,7 +86,7 @@ func (r *responder) Call(_ context.Context, _ uint64, method byte, payload []byt
 	defer r.mu.Unlock()
 	switch method {
 	case peerapi.MethodJoin:
-		if peerapi.DecodeQuestion(payload).ReadsStanding {
+		if _, err := peerapi.DecodeQuestion(payload); err == nil {
 			return peerapi.Encode(r.description), nil
 		}
 	case peerapi.MethodSummon:

@@ -16,7 +16,7 @@ import (
 // values that a read at the compared revision returns.
 
 // liveHashRequest asks another member for a checksum of the keys that exist at Revision, without their older versions.
-// Older releases reject the request. Its JSON is part of the peer protocol.
+// Its JSON is part of the peer protocol.
 type liveHashRequest struct {
 	Revision int64 `json:"live_at"`
 }

@@ -160,9 +160,6 @@ func (d *Dir) Use(routes string) error {
 		return err
 	}
 	d.lacksHardLinks = lacksHardLinks(d.fs, d.Path(holderName), d.Path(tempName))
-	if d.isNested() {
-		d.outer().leaveSignpost()
-	}
 	return nil
 }
 

@@ -91,7 +91,6 @@ func Nest(cfg Config) (err error) {
 	if err != nil {
 		return err
 	}
-	defer d.leaveSignpost()
 	nested := d.Path(FolderName)
 	marker := d.fs.PathJoin(FolderName, movingName)
 	if !d.Exists(d.Path(marker)) && !d.shouldNest() {
@@ -129,11 +128,8 @@ func Nest(cfg Config) (err error) {
 	return errors.Join(d.fs.Remove(d.Path(marker)), engine.SyncDir(d.fs, nested))
 }
 
-// signpostName is a folder in member/ with one empty file, whose name is newerNotice.
-const (
-	signpostName = "newer"
-	newerNotice  = "the data is in the folder member, and was written by a newer Pebbledash - delete nothing, and upgrade the binary"
-)
+// signpostName is a folder in member/ that releases up to v0.4.0 may have left, with a link checkpoints in --data-dir.
+const signpostName = "newer"
 
 // blockerText returns the content of a file that keeps other programs out. The error of an older release names
 // member/wal, so that file explains itself.
@@ -141,22 +137,8 @@ func blockerText(name string) []byte {
 	if name != walName {
 		return nil
 	}
-	return []byte("This file keeps older releases from serving an empty store: " + newerNotice + ".\n")
-}
-
-// leaveSignpost stops a release that has run here in the flat layout, even if the operator deletes member/wal. Such a
-// release refuses files in checkpoints/, and prints their names. A link ends with the member/ that it speaks of. A file
-// VERSION would give a better message, but a36191b would take it for a second store.
-func (d *Dir) leaveSignpost() {
-	inner := func(name string) string { return d.fs.PathJoin(FolderName, name) }
-	if !d.Exists(d.Path(lockName)) || !d.Exists(d.Path(inner(versionName))) || d.Exists(d.Path(inner(movingName))) ||
-		d.Exists(d.Path(versionName)) || d.Exists(d.Path(CheckpointsName)) {
-		return
-	}
-	// Ignore errors: the disk may be full, and the next start tries again.
-	if d.makeDir(d.Path(inner(signpostName))) == nil && d.WriteFile(d.fs.PathJoin(inner(signpostName), newerNotice), nil, true) == nil {
-		_ = os.Symlink(inner(signpostName), d.Path(CheckpointsName))
-	}
+	return []byte("This file keeps older releases from serving an empty store: the data is in the folder member, and was " +
+		"written by a newer Pebbledash - delete nothing, and upgrade the binary.\n")
 }
 
 func (d *Dir) shouldNest() bool {

@@ -65,9 +65,9 @@ func TestNest(t *testing.T) {
 		require.NoError(t, nest(engine.OSFS(), dir))
 		requireFilesIn(dir, FolderName)
 		require.NoError(t, CheckOneStore(engine.OSFS(), dir))
-		require.FileExists(t, filepath.Join(dir, CheckpointsName, newerNotice))
 
-		// Deleting member/ still empties the directory.
+		// Deleting member/ empties the directory, even with the link that v0.4.0 has left.
+		require.NoError(t, os.Symlink(filepath.Join(FolderName, signpostName), filepath.Join(dir, CheckpointsName)))
 		require.NoError(t, os.RemoveAll(filepath.Join(dir, FolderName)))
 		facts := Survey(Config{DataDir: dir})
 		require.NoError(t, facts.Obstacle)

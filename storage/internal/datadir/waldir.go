@@ -179,8 +179,8 @@ func (d *Dir) writeLogDir() error {
 	return d.replaceFile(walDirName, []byte(d.walDir))
 }
 
-// linkLogDir makes raft/ a link to a --wal-dir below --data-dir, and removes the link to an earlier one. Releases up to v0.3.0
-// ignore such a flag, and find the log only so. Errors are ignored: without the link they refuse to start, and name the remedy.
+// linkLogDir makes raft/ a link to a --wal-dir below --data-dir, and removes the link to an earlier one. So a reader
+// finds the log in a copy of --data-dir. Errors are ignored, because the member itself needs no link.
 func (d *Dir) linkLogDir() {
 	link := d.innerLogDir()
 	if d.walDir == "" || !d.isNested() || !d.isOnDisk(d.dir) || d.isSameFile(link, d.walDir) {

@@ -125,18 +125,6 @@ func (r *Raiser) ask(ctx context.Context, id uint64, newLevel group.Formats) (gr
 	return group.Formats(peerLevel), nil
 }
 
-// NewestOf asks another member for the newest format level that it can read, even if it holds an older one.
-func (r *Raiser) NewestOf(ctx context.Context, id uint64) (group.Formats, error) {
-	ctx, cancel := r.env.WithRequestTimeout(ctx)
-	defer cancel()
-	reply, err := r.network.CallMember(ctx, id, peerapi.MethodFormats, []byte{0})
-	level, n := binary.Uvarint(reply)
-	if n > 0 && n < len(reply) {
-		level, _ = binary.Uvarint(reply[n:])
-	}
-	return group.Formats(level), err
-}
-
 // CheckJoiner refuses a joining member that cannot read the cluster's formats.
 func (r *Raiser) CheckJoiner(ctx context.Context, peerLevel group.Formats) error {
 	level := r.tracker.Level()

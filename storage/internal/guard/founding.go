@@ -133,7 +133,7 @@ func (g *Gate) checkAbsent(id uint64, a peerapi.Answer) error {
 	return startup.ErrHadData
 }
 
-// keepAsking asks the absent members until this member is confirmed. Older releases send no summons.
+// keepAsking asks the absent members until this member is confirmed.
 func (g *Gate) keepAsking(ctx context.Context) {
 	for g.state.Load() == gateUnconfirmed && g.env.Await(ctx, nil, 2*g.env.ElectionTimeout()) == nil {
 		g.askAbsent(ctx)

@@ -1,11 +1,15 @@
 package guard
 
 import (
+	"context"
+	"errors"
+	"net"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/pkg/testing/ports"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/node"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -42,4 +46,44 @@ func TestFailedCallRepeatsLogOfStart(t *testing.T) {
 	g.opened.Last = map[mvcc.GroupID]group.Fingerprint{mvcc.CoreGroup: {Index: 7, Term: 2}}
 	require.ErrorIs(t, g.exchange(t.Context(), c, true), peer.ErrNotSent)
 	require.Equal(t, g.opened, g.requestFor(c, true))
+}
+
+// refuser is a peer that fails each call.
+type refuser struct {
+	peer.Handler // Only the methods below are used.
+	connected    chan struct{}
+}
+
+func (refuser) Admit(uint64) error { return nil }
+func (refuser) Lost(uint64)        {}
+
+func (r refuser) Connected(uint64) {
+	select {
+	case r.connected <- struct{}{}:
+	default:
+	}
+}
+
+func (refuser) Call(context.Context, uint64, byte, []byte) ([]byte, error) {
+	return nil, errors.New("unknown request type")
+}
+
+func TestRefusalVouchesForNothing(t *testing.T) {
+	l, err := ports.Listen()
+	require.NoError(t, err)
+	other := peer.New(peer.Config{ClusterID: 1, MemberID: 2, Handler: refuser{}, Listeners: []net.Listener{l}})
+	defer other.Close()
+	go func() { _ = other.Serve() }()
+	connected := make(chan struct{}, 1)
+	peers := peer.New(peer.Config{ClusterID: 1, MemberID: 1, Handler: refuser{connected: connected}})
+	defer peers.Close()
+	peers.SetPeer(2, []string{"http://" + l.Addr().String()})
+	<-connected
+
+	g := &Gate{env: node.New(node.Config{}), cfg: Config{Peers: peers}}
+	g.state.Store(gateUnvouched)
+	c := &contact{id: 2}
+	require.ErrorAs(t, g.exchange(t.Context(), c, true), new(*peer.RemoteError))
+	require.False(t, c.agreed)
+	require.True(t, g.IgnoresRaft(2))
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -16,7 +15,6 @@ import (
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
-	"github.com/pebbledash/pebbledash/storage/peer"
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
@@ -213,16 +211,13 @@ func (g *Gate) exchange(ctx context.Context, c *contact, isNewConnection bool) e
 	mark := s.Mark
 	ctx, cancel := context.WithTimeout(ctx, g.env.RequestTimeout())
 	defer cancel()
-	var response positionResponse
-	switch reply, err := g.cfg.Peers.Call(ctx, c.id, peerapi.MethodLogPosition, peerapi.Encode(s)); {
-	case errors.As(err, new(*peer.RemoteError)):
-		response = positionResponse{Seen: &mark, HasLeader: true} // An older release remembers nothing.
-	case err != nil:
+	reply, err := g.cfg.Peers.Call(ctx, c.id, peerapi.MethodLogPosition, peerapi.Encode(s))
+	if err != nil {
 		return err
-	default:
-		if err := json.Unmarshal(reply, &response); err != nil {
-			return err
-		}
+	}
+	var response positionResponse
+	if err := json.Unmarshal(reply, &response); err != nil {
+		return err
 	}
 	wasFirst := !c.hasCompared
 	hadAgreed := c.agreed

@@ -8,7 +8,7 @@ import (
 )
 
 // Home says where a member belongs: where it has last served, or where an operator has permitted its repair. With it the
-// cluster tells a lost disk from a mistake in a rollout. A leader of an older release drops the fields that it does not know.
+// cluster tells a lost disk from a mistake in a rollout.
 type Home struct {
 	// Place is that of the member's files. Its Dir is --data-dir.
 	Place
@@ -30,7 +30,7 @@ func (h Home) LogPlace() Place { return cmp.Or(h.Log, h.Place) }
 // Admits reports whether the member is known to belong at another home's place for the data, and at that for the log.
 func (h Home) Admits(now Home) (data, log bool) {
 	if h.Dir == "" {
-		h.Place = now.Place // The leader is too old to record a home, or to permit a repair.
+		h.Place = now.Place // The member last served under a release that recorded no home.
 	}
 	return h.admits(h.Place, now.Place), h.admits(h.LogPlace(), now.LogPlace())
 }

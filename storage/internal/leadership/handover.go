@@ -168,7 +168,7 @@ func (ho *Handover) announceStop(ctx context.Context, ids []uint64) {
 	defer cancel()
 	var calls sync.WaitGroup
 	for _, id := range ids {
-		// Ignore errors. For example, a member of an older release does not know this call, and refuses it at once.
+		// Ignore errors: this member stops anyway.
 		calls.Go(func() { _, _ = ho.network.Peers().Call(ctx, id, peerapi.MethodLeaving, nil) })
 	}
 	calls.Wait()

@@ -3,14 +3,12 @@ package leadership
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"slices"
 	"time"
 
 	"github.com/pebbledash/pebbledash/pkg/wire"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
-	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
 // This file finds out how well another member would lead. A lagging member must not become the sequencer, because all
@@ -19,9 +17,9 @@ import (
 
 // fitness is a member's answer to peerapi.MethodAppliedIndexes.
 type fitness struct {
-	// applied holds each group's applied index, ordered by group ID. It is nil if the member's release does not tell.
+	// applied holds each group's applied index, ordered by group ID.
 	applied []uint64
-	// logLatency is the duration of the member's recent log writes, or of a stalled flush. It is 0 if the member's release does not tell.
+	// logLatency is the duration of the member's recent log writes, or of a stalled flush.
 	logLatency time.Duration
 }
 
@@ -38,11 +36,11 @@ func decodeFitness(b []byte, groups int) (f fitness, ok bool) {
 	for range groups {
 		f.applied = append(f.applied, r.Uint())
 	}
-	if r.Err() != nil {
+	f.logLatency = time.Duration(r.Int())
+	if r.Err() != nil || f.logLatency < 0 {
 		return fitness{}, false
 	}
-	f.logLatency = time.Duration(r.Int()) // Older releases omit it.
-	return f, f.logLatency >= 0
+	return f, true
 }
 
 // ServeAppliedIndexes returns this member's encoded [fitness], or nil if it is unfit to become the sequencer.
@@ -87,9 +85,7 @@ func (ho *Handover) askFitness(ctx context.Context, id uint64) (_ fitness, canBe
 	defer cancel()
 	reply, err := ho.network.Peers().Call(ctx, id, peerapi.MethodAppliedIndexes, nil)
 	if err != nil {
-		// A member that runs an older release rejects this call. Assume that such a member can be the sequencer.
-		_, refused := errors.AsType[*peer.RemoteError](err)
-		return fitness{}, refused
+		return fitness{}, false
 	}
 	f, ok := decodeFitness(reply, len(ho.replicas.All))
 	for i, index := range f.applied {
@@ -138,5 +134,5 @@ func (ho *Handover) isAhead(f fitness) bool {
 			return true
 		}
 	}
-	return f.applied == nil
+	return false
 }

@@ -69,7 +69,7 @@ type LeaseInfo struct {
 func (lk *Keeper) RenewBatch(ctx context.Context, ids []int64) ([]int64, error) {
 	reply, err := lk.seq.CallIdempotent(ctx, peerapi.MethodRenew, encodeVarints(ids[:min(len(ids), maxRenewBatch)]))
 	if errors.Is(err, lease.ErrNotFound) {
-		return []int64{0}, nil
+		return []int64{0}, nil // v0.4.0 answers so for a single lease.
 	}
 	if err != nil {
 		return nil, err
@@ -133,11 +133,8 @@ func (lk *Keeper) ServeRenew(ctx context.Context, payload []byte) ([]byte, error
 			return nil, err
 		}
 	}
-	switch {
-	case lk.replicas.Line.Epoch() != epoch:
+	if lk.replicas.Line.Epoch() != epoch {
 		return nil, group.ErrNotSequencer
-	case len(ids) == 1 && ttls[0] == 0:
-		return nil, lease.ErrNotFound // Older releases expect this error.
 	}
 	return encodeVarints(ttls), nil
 }

@@ -80,16 +80,15 @@ func (sl *Sequencer) askPoints() {
 	}
 }
 
-// askMinCoreIndex is a flag in the request that a member sends to the sequencer before a linearizable read. It asks the
-// sequencer to add MinCoreIndex to the reply. The member must apply core's log up to that index before it reads.
+// askMinCoreIndex is a constant byte in the request that a member sends to the sequencer before a linearizable read.
+// Without it v0.4.0 would omit MinCoreIndex, up to which the member must apply core's log before it reads.
 //
-// The encoding below is part of the protocol between members. All fields are uvarints. Older releases omit the fields
-// in brackets.
+// The encoding below is part of the protocol between members. All fields are uvarints.
 //
-//	request:  groups (a bit set, with core at bit 0) [askMinCoreIndex [term]]
-//	reply:    Revision Compacted Indexes... [MinCoreIndex]
+//	request:  groups (a bit set, with core at bit 0) askMinCoreIndex [term]
+//	reply:    Revision Compacted Indexes... MinCoreIndex
 //
-// The term is the sender's term in core, after its reads began.
+// The term is the sender's term in core, after its reads began. It is omitted if the sender knows no leader.
 const askMinCoreIndex = 1
 
 // remotePoint asks a remote sequencer for the revision and log indexes that a linearizable read must wait for.
@@ -113,10 +112,7 @@ func decodePoint(data []byte, groups int) (revline.Point, error) {
 	for i := range p.Indexes {
 		p.Indexes[i] = r.Uint()
 	}
-	p.MinCoreIndex = p.Indexes[0] // This default is for older releases, which omit the field.
-	if r.Len() > 0 {
-		p.MinCoreIndex = r.Uint()
-	}
+	p.MinCoreIndex = r.Uint()
 	if r.Finish() != nil || p.Revision == 0 {
 		return revline.Point{}, errBadPoint
 	}
@@ -146,12 +142,12 @@ func (sl *Sequencer) ServePoint(ctx context.Context, payload []byte) ([]byte, er
 func (sl *Sequencer) ServePointAsync(from uint64, payload []byte, answer func(reply []byte, err error)) {
 	r := wire.NewReader(payload)
 	groups := r.Uint()
-	wantsCoreIndex := r.Len() > 0 && r.Byte() == askMinCoreIndex
+	flag := r.Byte()
 	follower := sequencer.Follower{ID: from}
 	if r.Len() > 0 {
 		follower.Term = r.Uint()
 	}
-	if r.Err() != nil || groups>>len(sl.replicas.All) != 0 {
+	if r.Err() != nil || flag != askMinCoreIndex || groups>>len(sl.replicas.All) != 0 {
 		answer(nil, errBadPoint)
 		return
 	}
@@ -165,12 +161,9 @@ func (sl *Sequencer) ServePointAsync(from uint64, payload []byte, answer func(re
 		for _, index := range p.Indexes {
 			reply = binary.AppendUvarint(reply, index)
 		}
-		if wantsCoreIndex {
-			// Make the read wait for the latest change to users and roles, so that the read is checked against current
-			// permissions.
-			reply = binary.AppendUvarint(reply, sl.records.Index())
-		}
-		answer(reply, nil)
+		// Make the read wait for the latest change to users and roles, so that the read is checked against current
+		// permissions.
+		answer(binary.AppendUvarint(reply, sl.records.Index()), nil)
 	})
 }
 

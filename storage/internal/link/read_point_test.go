@@ -14,12 +14,7 @@ func TestDecodePoint(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, want, got)
 
-	want.MinCoreIndex = 7
-	got, err = decodePoint([]byte{9, 2, 7, 8}, 2) // the reply of an older release
-	require.NoError(t, err)
-	require.Equal(t, want, got)
-
-	for _, bad := range [][]byte{nil, {9, 2, 7}, {0, 2, 7, 8}, {9, 2, 7, 8, 0x80}, {9, 2, 7, 8, 3, 3}} {
+	for _, bad := range [][]byte{nil, {9, 2, 7}, {9, 2, 7, 8}, {0, 2, 7, 8, 3}, {9, 2, 7, 8, 0x80}, {9, 2, 7, 8, 3, 3}} {
 		_, err := decodePoint(bad, 2)
 		require.ErrorIs(t, err, errBadPoint, bad)
 	}

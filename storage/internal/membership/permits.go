@@ -92,7 +92,7 @@ func (p *Permits) newestReport(ctx context.Context, id uint64) (newest peerapi.P
 		reply, err := rc.network.Peers().Call(callCtx, m.ID, peerapi.MethodPlaceReports, nil)
 		cancel()
 		var more []peerapi.PlaceReport
-		if err == nil && json.Unmarshal(reply, &more) == nil { // An older release knows none.
+		if err == nil && json.Unmarshal(reply, &more) == nil {
 			all = append(all, more...)
 		}
 	}
@@ -146,13 +146,8 @@ func (p *Permits) Permit(ctx context.Context, name string, isDryRun bool) (Permi
 		return permit, nil
 	}
 	m.Home = home
-	if members, err = rc.Request(ctx, Change{Kind: group.UpdateMember, Info: m, Publish: true}); err != nil {
+	if _, err := rc.Request(ctx, Change{Kind: group.UpdateMember, Info: m, Publish: true}); err != nil {
 		return Permit{}, err
-	}
-	stored, _ := identity.Find(members, m.ID)
-	if data, log := stored.Home.Admits(home); !data || !log {
-		return Permit{}, fmt.Errorf("%w: the leader runs an older release, which cannot record it for this place; "+
-			"move the leadership to an upgraded member (etcdctl move-leader), and try again", ErrCannotPermit)
 	}
 	rc.env.Logger.Warn("an operator has permitted the repair of a member at a new place", "name", m.Name, "old", permit.OldPlace, "new", permit.NewPlace)
 	return permit, nil

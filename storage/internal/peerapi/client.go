@@ -93,7 +93,7 @@ const askTimeout = 5 * time.Second
 func (c Client) Ask(ctx context.Context, urls []string, isJoining bool, isEnough func(Answer) bool) Answers {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	question := Question{IsJoining: isJoining, Formats: c.Formats, ReadsStanding: true}.Encode()
+	question := Question{IsJoining: isJoining, Formats: c.Formats}.Encode()
 	arrived := make(chan Answer, len(urls))
 	for _, url := range urls {
 		go func() {

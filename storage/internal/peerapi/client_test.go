@@ -64,13 +64,27 @@ func TestJoinPrefersCurrentMemberList(t *testing.T) {
 	require.Equal(t, []identity.Info{old}, answer.Members, "if no member knows the caller, any answer is accepted")
 }
 
+func TestQuestion(t *testing.T) {
+	want := Question{IsJoining: true, Formats: 7}
+	require.Equal(t, []byte{1, 7, 1}, want.Encode())
+	for _, b := range [][]byte{{1, 7, 1}, {1, 7, 0}} { // v0.4.0 sends both.
+		got, err := DecodeQuestion(b)
+		require.NoError(t, err)
+		require.Equal(t, want, got)
+	}
+	for _, b := range [][]byte{nil, {1}, {1, 7}} {
+		_, err := DecodeQuestion(b)
+		require.ErrorIs(t, err, peer.ErrOldRelease)
+	}
+}
+
 func FuzzQuestion(f *testing.F) {
-	f.Add([]byte{})
-	f.Add([]byte{1, 7})
-	f.Add(Question{IsJoining: true, Formats: 300, ReadsStanding: true}.Encode())
+	f.Add(Question{IsJoining: true, Formats: 300}.Encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
-		q := DecodeQuestion(b)
-		require.Equal(t, q, DecodeQuestion(q.Encode()))
-		require.False(t, q.ReadsStanding && len(b) < 3, "an older release would take a waiting member for an empty cluster")
+		if want, err := DecodeQuestion(b); err == nil {
+			got, err := DecodeQuestion(want.Encode())
+			require.NoError(t, err)
+			require.Equal(t, want, got)
+		}
 	})
 }

@@ -4,7 +4,7 @@
 // # Invariants
 //
 //  1. The methods' numbers and the messages' JSON are part of the protocol between members. Fields are only added, and
-//     an older release ignores them.
+//     the previous release ignores them.
 //
 // A Client may be used concurrently.
 package peerapi

@@ -64,7 +64,7 @@ func FromRemote(err error) error {
 			// stopped.
 			return group.ErrLeaderChanged
 		case e != nil:
-			return ToNotSequencerError(e) // Older members send lease.ErrNotPrimary, not ErrNotSequencer.
+			return e
 		}
 		return errors.New(remote.Message)
 	case errors.Is(err, peer.ErrNotSent), errors.Is(err, peer.ErrBusy):

@@ -8,18 +8,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/storage/group"
-	"github.com/pebbledash/pebbledash/storage/lease"
 )
 
 // TestRemoteErrors checks which error a caller sees for each error that another member returns.
 func TestRemoteErrors(t *testing.T) {
 	for code, err := range remoteErrors {
 		want := err
-		switch {
-		case errors.Is(err, lease.ErrNotPrimary):
-			// Older members send this error. The call must be retried.
-			want = group.ErrNotSequencer
-		case errors.Is(err, group.ErrStopped):
+		if errors.Is(err, group.ErrStopped) {
 			// The caller must not see ErrStopped, which would suggest that its own member has stopped.
 			want = group.ErrLeaderChanged
 		}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/pebbledash/pebbledash/pkg/wire"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
 	"github.com/pebbledash/pebbledash/storage/peer"
@@ -30,7 +31,8 @@ const (
 	MethodIsSound
 	// MethodReportPlace is an anonymous call that carries a [PlaceReport].
 	MethodReportPlace
-	// MethodPlaceReports asks any member for the reports that it has received.
+	// MethodPlaceReports asks any member for the reports that it has received. It never fails, and only releases
+	// before v0.4.0 lack it.
 	MethodPlaceReports
 )
 
@@ -58,38 +60,35 @@ func Encode(message any) []byte {
 	return b
 }
 
-// A Question asks a member to describe its cluster. It is encoded as a byte, a uvarint and a byte. Older releases omit
-// the last fields.
+// A Question asks a member to describe its cluster. It is encoded as a byte, a uvarint and the byte 1. Without the last,
+// a member of v0.4.0 that waits for its repair would not describe itself.
 type Question struct {
 	// IsJoining asks for the sequencer's member list. The receiver's own may be too old to include the caller.
 	IsJoining bool
 	// Formats is the newest format level that the caller can read.
 	Formats group.Formats
-	// ReadsStanding is set if the caller understands a Description that has no members.
-	ReadsStanding bool
 }
 
 // Encode returns the payload of the call.
 func (q Question) Encode() []byte {
 	bit := map[bool]byte{true: 1}
-	return append(binary.AppendUvarint([]byte{bit[q.IsJoining]}, uint64(q.Formats)), bit[q.ReadsStanding])
+	return append(binary.AppendUvarint([]byte{bit[q.IsJoining]}, uint64(q.Formats)), 1)
 }
 
 // DecodeQuestion reverses [Question.Encode].
-func DecodeQuestion(b []byte) Question {
-	q := Question{IsJoining: len(b) > 0 && b[0] == 1, Formats: group.FirstFormats}
-	if len(b) > 1 {
-		level, n := binary.Uvarint(b[1:])
-		q.Formats = group.Formats(level)
-		q.ReadsStanding = n > 0 && len(b) > 1+n && b[1+n] == 1
+func DecodeQuestion(b []byte) (Question, error) {
+	r := wire.NewReader(b)
+	q := Question{IsJoining: r.Byte() == 1, Formats: group.Formats(r.Uint())}
+	if r.Err() != nil || r.Len() == 0 {
+		return Question{}, peer.ErrOldRelease // Only such a release sends fewer fields.
 	}
-	return q
+	return q, nil
 }
 
 // A Description answers a Question.
 type Description struct {
 	identity.Cluster
-	// Standing is nil if the member runs an older release.
+	// Standing is nil if the member has not answered.
 	Standing *Standing `json:"standing,omitempty"`
 }
 
@@ -120,7 +119,7 @@ type Summons struct {
 	// Seen is the receiver's newest mark that the sender remembers, or nil.
 	Seen      *raftlog.Mark `json:"seen,omitempty"`
 	HasLeader bool          `json:"has_leader"`
-	// Token is the sender's Claim.Token. Older releases omit it.
+	// Token is the sender's Claim.Token.
 	Token string `json:"token,omitempty"`
 }
 

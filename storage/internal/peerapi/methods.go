@@ -7,7 +7,7 @@ const (
 	MethodDo byte = iota + 1
 	// MethodPoint asks the sequencer for the revision and the log indexes that a linearizable read must wait for.
 	MethodPoint
-	// MethodRenew asks the sequencer to renew leases. An older release renews only the first one.
+	// MethodRenew asks the sequencer to renew leases.
 	MethodRenew
 	// MethodTimeToLive asks the sequencer for a lease's granted and remaining TTL.
 	MethodTimeToLive

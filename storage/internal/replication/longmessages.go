@@ -19,8 +19,6 @@ import (
 // entries are split into pieces. But a log written by Pebbledash's first release may contain unsplit entries.
 //
 // Each long message gets its own connection, so that it does not delay other messages.
-//
-// NB: a member that runs the first release cannot receive long messages until it is upgraded.
 
 // maxLongMessageBytes limits the size of a raft message. Protobuf supports nothing larger.
 const maxLongMessageBytes = math.MaxInt32

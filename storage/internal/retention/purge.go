@@ -15,7 +15,6 @@ import (
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
-	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
 // purgesTable has a row for each purge, for members that are down, or that return with an old copy of their history.
@@ -281,9 +280,6 @@ func (p *Purger) askPurgeProgress(ctx context.Context, id uint64, isCheck bool) 
 		payload = []byte{1}
 	}
 	reply, err := p.network.Peers().Call(ctx, id, peerapi.MethodPurgeProgress, payload)
-	if _, refused := errors.AsType[*peer.RemoteError](err); refused {
-		return PurgeProgress{Problem: "it runs an older release; it erases the values when it is upgraded", IsChecked: isCheck}
-	}
 	if err != nil || json.Unmarshal(reply, &progress) != nil {
 		return absent
 	}

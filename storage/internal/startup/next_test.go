@@ -209,12 +209,6 @@ var changes = map[string]func(*Situation){
 		s.Peers[0].Members[0].Home = s.Dir.Home
 		s.Peers[0].Members[0].Home.IsPermitted = true
 	},
-	// The answer of b comes first, and lacks what c knows of member a.
-	"b-older-release": func(s *Situation) {
-		s.Peers[0].Members = slices.Clone(s.Peers[0].Members)
-		s.Peers[0].Members[0].Home.Arrival = 0
-		s.Peers[0].Members[0].Home.IsPermitted = false
-	},
 	"b-cut-off": func(s *Situation) {
 		s.Peers[0].Standing.HasLeader = false
 		s.Peers[0].Members = slices.Clone(s.Peers[0].Members)
@@ -308,9 +302,7 @@ func TestNext(t *testing.T) {
 		{"empty unmounted --no-repair", Refuse, "etcdctl member remove"},
 		{"empty tmpfs", Refuse, "members repair a"},
 		{"empty tmpfs all-permit", RecordRepair, ""},
-		{"empty tmpfs all-permit b-older-release", RecordRepair, ""},
 		{"empty tmpfs all-permit b-cut-off", RecordRepair, ""},
-		{"damaged host-folder b-older-release", Replace, ""},
 		{"empty host-folder all-permit --other-dir", Refuse, "an operator has permitted a repair of its data in"},
 		{"empty unmounted odd-name", Refuse, "members repair " + identity.FormatID(claim.Self.ID)},
 		{"empty mount-unknown", Refuse, "/proc/self/mountinfo"},

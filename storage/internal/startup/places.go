@@ -31,7 +31,7 @@ func (s *Situation) checkOwner(v *datadir.Verdict) error {
 // its own files, or be known to belong.
 func (s *Situation) checkPlace(v *datadir.Verdict) (Step, bool) {
 	d := &s.Dir
-	members := s.fullestList()
+	members := s.newestList()
 	listed := identity.At(members, s.URLs)
 	if len(listed) == 0 || !listed[0].HasRun() || d.IsReplacing() || !v.IsRepairable() {
 		return Step{}, false
@@ -55,24 +55,14 @@ func (s *Situation) checkPlace(v *datadir.Verdict) (Step, bool) {
 	return step, true
 }
 
-// fullestList returns the member list of the peer that knows most about this member's home. A peer without a leader may be
-// out of date, and one of an older release leaves out the fields that it does not know.
-func (s *Situation) fullestList() (members []identity.Info) {
-	bestRank := -1
+// newestList returns the member list of a peer that lists this member. A peer without a leader may be out of date.
+func (s *Situation) newestList() (members []identity.Info) {
 	for _, a := range s.Peers.Running() {
-		listed := identity.At(a.Members, s.URLs)
-		if len(listed) == 0 {
-			continue
-		}
-		rank := 0
-		if a.HasLeader() {
-			rank += 2
-		}
-		if home := listed[0].Home; home.Arrival != 0 || home.IsPermitted {
-			rank++
-		}
-		if rank > bestRank {
-			bestRank = rank
+		switch {
+		case !a.Has(s.URLs):
+		case a.HasLeader():
+			return a.Members
+		case members == nil:
 			members = a.Members
 		}
 	}

@@ -10,7 +10,6 @@ import (
 	"github.com/pebbledash/pebbledash/storage/internal/link"
 	"github.com/pebbledash/pebbledash/storage/internal/node"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
-	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
 // Clocks tracks how far the other members' clocks differ from ours. To check whether an auth token has expired, we need
@@ -59,10 +58,6 @@ func (ck *Clocks) measureOffset(ctx context.Context, id uint64) (time.Duration, 
 	defer cancel()
 	asked := ck.env.Now()
 	reply, err := ck.network.Peers().Call(ctx, id, peerapi.MethodTime, nil)
-	if _, refused := errors.AsType[*peer.RemoteError](err); refused {
-		// Pebbledash's first release lacks peerapi.MethodTime. Assume that the clocks agree.
-		return 0, nil
-	}
 	if err != nil {
 		return 0, err
 	}

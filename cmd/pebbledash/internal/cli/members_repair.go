@@ -51,27 +51,19 @@ NAME is the member's name or ID. The command needs a quorum, and the same rights
 	return cmd
 }
 
-var errNoRepairsService = errors.New("the server cannot permit repairs, because it is etcd or an older Pebbledash; " +
-	"give an upgraded member in --endpoints, or replace the member (etcdctl member remove, etcdctl member add)")
-
-// permitRepair passes over the endpoints of older releases, which a rolling upgrade leaves in the list.
 func permitRepair(ctx context.Context, cfg dial.Config, request *memberpb.PermitRequest) (permit *memberpb.PermitResponse, err error) {
-	isOlder := false
 	conn, err := dial.First(ctx, cfg, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
 		permit, err = memberpb.NewRepairsClient(conn).Permit(ctx, request)
-		if status.Code(err) == codes.Unimplemented {
-			isOlder = true
-			return status.Error(codes.Unavailable, "it runs an older release")
-		}
 		return err
 	})
 	switch {
-	case err == nil:
-		return permit, conn.Close()
-	case isOlder && status.Code(err) == codes.Unavailable:
-		return nil, errNoRepairsService
+	case status.Code(err) == codes.Unimplemented:
+		return nil, errors.New("the server cannot permit repairs, because it is etcd or a Pebbledash before v0.4.0; " +
+			"replace the member instead (etcdctl member remove, etcdctl member add)")
+	case err != nil:
+		return nil, connect.MemberError{Err: err}
 	}
-	return nil, connect.MemberError{Err: err}
+	return permit, conn.Close()
 }
 
 func printPermit(out io.Writer, p *memberpb.PermitResponse, isDryRun bool) error {

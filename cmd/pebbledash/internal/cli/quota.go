@@ -212,21 +212,15 @@ func (q *quotaRun) change(ctx context.Context, r *historypb.SetQuotaRequest) err
 	if err := cmp.Or(err, q.load(ctx, q.conn)); err != nil {
 		return fmt.Errorf("the change is stored, but cannot be read back: %w", err)
 	}
-	failures := q.print(cmp.Or(q.quotas.find(r.Prefix), q.quotas.find("")))
+	err = q.print(cmp.Or(q.quotas.find(r.Prefix), q.quotas.find("")))
 	warnings := q.cmd.ErrOrStderr()
 	warnOfExceededQuotas(warnings, q.quotas)
 	for _, m := range members {
-		if errors.Is(m.err, errNoQuotaService) {
-			failures = errors.Join(failures, fmt.Errorf("the change is stored, but member %s keeps the quota of its flag until it is upgraded", m.name))
-		} else if m.err != nil {
+		if m.err != nil {
 			fmt.Fprintf(warnings, "warning: the change is stored, but member %s has not confirmed it: %v\n", m.name, m.err)
 		}
 	}
-	if i := slices.IndexFunc(members, memberQuotas.GetHoldsFormat); i >= 0 && len(q.quotas.stored()) > 0 {
-		fmt.Fprintf(warnings, "warning: member %s holds the format for a way back, and releases older than v0.2.0 ignore stored quotas; "+
-			"before you go back to one, give all members --control-plane-quota-bytes=%s\n", members[i].name, q.quotas.asFlag())
-	}
-	return failures
+	return err
 }
 
 func (q *quotaRun) print(quotas ...*historypb.Quota) error {

@@ -8,7 +8,6 @@ import (
 	"io"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/pebbledash/pebbledash/gateway/controlplanes"
@@ -56,19 +55,6 @@ func (all quotaList) stored() map[string]string {
 		}
 	}
 	return rows
-}
-
-// asFlag returns the value of --control-plane-quota-bytes that has the same effect.
-func (all quotaList) asFlag() string {
-	var items []string
-	for _, e := range all {
-		if e.Prefix == "" {
-			items = append(items, strconv.FormatInt(e.QuotaBytes, 10))
-		} else if e.Origin != controlplanes.OriginDefault {
-			items = append(items, fmt.Sprint(e.Prefix, "#", e.QuotaBytes))
-		}
-	}
-	return strings.Join(items, ",")
 }
 
 // warnOfExceededQuotas names the control planes that are larger than their quotas.

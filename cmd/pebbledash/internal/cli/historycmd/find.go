@@ -13,7 +13,6 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/fields"
 	"k8s.io/apimachinery/pkg/util/duration"
@@ -103,10 +102,7 @@ func findAtMember(hr *historyReader, prefix route.Prefix, q search.Query, limit 
 func (k *kubeHistory) find(ctx context.Context, q search.Query, limit int64) (*searchpb.FindResponse, error) {
 	options := metav1.ListOptions{FieldSelector: fields.OneTermEqualSelector(v1alpha1.FieldSearch, q.String()).String(), Limit: limit}
 	list, err := k.list(ctx, q.Namespace, options)
-	switch {
-	case apierrors.IsBadRequest(err) && strings.HasPrefix(err.Error(), strconv.Quote(v1alpha1.FieldSearch)):
-		return nil, errors.New("the member that answered runs an older version that cannot search; set --endpoints to a member with a newer version")
-	case err != nil:
+	if err != nil {
 		return nil, err
 	}
 	found := &searchpb.FindResponse{Count: int64(len(list.Items))}

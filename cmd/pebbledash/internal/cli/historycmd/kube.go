@@ -82,9 +82,6 @@ type kubeHistory struct {
 	client rest.Interface
 	params runtime.ParameterCodec
 	prefix route.Prefix
-	// rejectOldMembers makes a request fail if the answering member runs an older release. Such a member omits the
-	// object fields that it does not know, so an undo based on its answer would lose data.
-	rejectOldMembers bool
 }
 
 func newKubeHistory(config *rest.Config, prefix route.Prefix) (*kubeHistory, error) {
@@ -117,7 +114,7 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 		return subcommand.UsageError{Err: fmt.Errorf("cannot look up the raw key %s through kube-apiserver: name an object, such as "+
 			"deployments/web, or set --endpoints", t.key)}
 	}
-	selectedFields := fields.Set{}
+	selectedFields := fields.Set{v1alpha1.FieldChanged: strconv.FormatBool(changed)}
 	for name, value := range map[string]string{
 		v1alpha1.FieldResource: k.resourceOf(t), v1alpha1.FieldObjectName: t.object,
 		v1alpha1.FieldFrom: momentText(from), v1alpha1.FieldTo: momentText(to),
@@ -126,18 +123,9 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 			selectedFields[name] = value
 		}
 	}
-	if k.rejectOldMembers {
-		// Members of older releases might return incomplete objects. Make them reject the request instead, by adding a
-		// field selector that they do not know.
-		selectedFields[v1alpha1.FieldChanged] = strconv.FormatBool(changed)
-	}
 	options := metav1.ListOptions{FieldSelector: selectedFields.AsSelector().String()}
 	for first := true; first || options.Continue != ""; first = false {
 		list, err := k.list(ctx, t.kubeNamespace, options)
-		if apierrors.IsBadRequest(err) && strings.Contains(err.Error(), strconv.Quote(v1alpha1.FieldChanged)) {
-			return fmt.Errorf("the members run an older release that cannot answer this query through kube-apiserver; "+
-				"set --endpoints to query the members directly: %w", err)
-		}
 		if err != nil {
 			return err
 		}

@@ -108,30 +108,14 @@ func TestHistoryShrinksBetweenPages(t *testing.T) {
 	require.Contains(t, reader.coverageNote(), "begins at revision 9")
 }
 
-// A read of a namespace is incomplete if the members name withheld resources. Older members cannot, so the user then needs
-// the right to list everything.
+// A read of a namespace is incomplete if the members name withheld resources.
 func TestWithheldThroughKube(t *testing.T) {
-	const oldMember = `{"kind":"Status","apiVersion":"v1","status":"Failure","code":400,"reason":"BadRequest",` +
-		`"message":"the resource \"objectversions\" does not support the field selector \"withheld\""}`
-	for _, tc := range []struct {
-		answer     string
-		mayListAll bool
-		want       string
-	}{
-		{`{"history":{}}`, false, ""},
-		{`{"history":{"withheld":["secrets"]}}`, false, "secrets: you have no permission"},
-		{oldMember, true, ""},
-		{oldMember, false, "older release"},
+	for _, tc := range []struct{ answer, want string }{
+		{`{"history":{}}`, ""},
+		{`{"history":{"withheld":["secrets"]}}`, "secrets: you have no permission"},
 	} {
-		api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "application/json")
-			if r.Method == http.MethodPost {
-				fmt.Fprintf(w, `{"status":{"allowed":%t}}`, tc.mayListAll)
-				return
-			}
-			if tc.answer == oldMember {
-				w.WriteHeader(http.StatusBadRequest)
-			}
 			fmt.Fprint(w, tc.answer)
 		}))
 		t.Cleanup(api.Close)

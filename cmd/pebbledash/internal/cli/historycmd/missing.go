@@ -1,15 +1,11 @@
 package historycmd
 
 import (
-	"context"
-	"encoding/json"
 	"fmt"
 	"slices"
 	"strconv"
 	"strings"
 
-	authorizationv1 "k8s.io/api/authorization/v1"
-	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/fields"
 
@@ -64,12 +60,6 @@ func (hr *historyReader) withheld(namespace, which string) (lines []string, err 
 		v1alpha1.FieldFrom: momentText(hr.from), v1alpha1.FieldTo: momentText(hr.to),
 	}
 	list, err := hr.kube.list(hr.ctx, namespace, metav1.ListOptions{FieldSelector: selected.AsSelector().String()})
-	if apierrors.IsBadRequest(err) && strings.Contains(err.Error(), strconv.Quote(v1alpha1.FieldWithheld)) {
-		if hr.kube.mayListAll(hr.ctx, namespace) {
-			return nil, nil
-		}
-		return []string{"any resources that you cannot list: the members run an older release, which does not name them"}, nil
-	}
 	for _, name := range list.History.Withheld {
 		if name == "*" {
 			name = "some resources"
@@ -77,17 +67,4 @@ func (hr *historyReader) withheld(namespace, which string) (lines []string, err 
 		lines = append(lines, terminal.EscapeLine(name)+": you have no permission to list them")
 	}
 	return lines, err
-}
-
-// mayListAll reports whether kube-apiserver confirms that the user may list every resource in a namespace.
-func (k *kubeHistory) mayListAll(ctx context.Context, namespace string) bool {
-	review := authorizationv1.SelfSubjectAccessReview{Spec: authorizationv1.SelfSubjectAccessReviewSpec{
-		ResourceAttributes: &authorizationv1.ResourceAttributes{Namespace: namespace, Verb: "list", Group: "*", Resource: "*"},
-	}}
-	body, err := json.Marshal(review)
-	if err == nil {
-		body, err = k.client.Post().AbsPath("/apis", authorizationv1.SchemeGroupVersion.String(), "selfsubjectaccessreviews").
-			SetHeader("Content-Type", "application/json").Body(body).DoRaw(ctx)
-	}
-	return err == nil && json.Unmarshal(body, &review) == nil && review.Status.Allowed
 }

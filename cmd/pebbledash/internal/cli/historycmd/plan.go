@@ -26,10 +26,10 @@ import (
 // to finish or stall.
 func (u *undoRun) plan() (*undo.Plan, error) {
 	prefix := u.flags.prefix
-	if u.history.kube != nil {
-		u.history.kube.rejectOldMembers = true
-	} else if err := u.checkCluster(prefix); err != nil {
-		return nil, err
+	if u.history.kube == nil {
+		if err := u.checkCluster(prefix); err != nil {
+			return nil, err
+		}
 	}
 	if err := u.checkNamespaceDeletions(); err != nil {
 		return nil, err

@@ -3,6 +3,7 @@ package historycmd
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -21,8 +22,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// askPrefix returns the prefix of the control plane that the command is about. Members of older releases do not tell
-// it, so the flag's default applies to them.
+// askPrefix returns the prefix of the control plane that the command is about.
 func (f *historyFlags) askPrefix(hr *historyReader, notes io.Writer, targets []target) (route.Prefix, error) {
 	given, err := route.ParsePrefix(cmp.Or(f.etcdPrefix, route.DefaultEtcdPrefix))
 	if err != nil {
@@ -42,8 +42,7 @@ func (f *historyFlags) askPrefix(hr *historyReader, notes io.Writer, targets []t
 	}
 	configured, all, err := listPlanes(hr.ctx, hr.conn)
 	if status.Code(err) == codes.Unimplemented {
-		configured = given
-		err = nil
+		return "", errors.New("the server has no history, because it is etcd or a Pebbledash before v0.4.0")
 	}
 	if err != nil {
 		return "", connect.MemberError{Err: err}

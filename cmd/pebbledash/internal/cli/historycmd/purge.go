@@ -120,8 +120,6 @@ func (p *purgeRun) check(client historypb.PurgeClient, matches purgeMatches) (ca
 		if m.Problem != "" {
 			canAllErase = false
 			fmt.Fprintln(p.cmd.ErrOrStderr(), terminal.EscapeLine("warning: member "+m.Name+" cannot erase the values now: "+m.Problem))
-		} else if !m.Checked && p.dryRun {
-			fmt.Fprintln(p.cmd.ErrOrStderr(), terminal.EscapeLine("warning: NOT CHECKED: member "+m.Name+"; it or the endpoint runs an older release"))
 		}
 	}
 	for _, problem := range progress.Unreached {
