@@ -116,7 +116,7 @@ test-race:
 	$(TEST) -race -short -p 3 -timeout 2h $(or $(RACE),$(CORE))
 	$(if $(RACE),,$(TEST) -race -short -run '$(CONCURRENT)' ./storage/{member,mvcc})
 peers:
-	benchmarks/peers/build.sh etcd-all released-all
+	benchmarks/peers/build.sh etcd-all pebbledash-last
 conformance: build peers
 	$(TEST) -count=1 -p 3 -timeout 30m $(E2E)/{mishaps,snapshot,mirror,faults,kubestorage,operations,backups,crash,cluster,...} ./benchmarks/...
 test-modules: manifests console

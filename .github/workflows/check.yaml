@@ -12,7 +12,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0 # The tests build the released commits.
+          fetch-depth: 0 # The tests build the previous release.
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:

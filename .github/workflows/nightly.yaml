@@ -15,7 +15,7 @@ jobs:
       - run: sudo chown -R "$(id -u):$(id -g)" "$GITHUB_WORKSPACE"
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0 # The tests build the released commits.
+          fetch-depth: 0 # The tests build the previous release.
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:

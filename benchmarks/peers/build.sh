@@ -7,10 +7,8 @@
 #           kube-apiserver kube-controller-manager kube-scheduler kubemark
 #           hollow-nodes, many of kubemark's nodes in one process (kube/hollow-nodes)
 #           kwok, by "make build-kwok", which supplies the flags of "make run"
-#           pebbledash-released, this project as it was released first, out of git;
-#           pebbledash-released-2 and so on, the later commits of releases.txt;
-#           pebbledash-last, the last of them; pebbledash-at-COMMIT, any commit
-#   groups  etcd-all kube-all released-all
+#           pebbledash-last, this project's last release, out of git; pebbledash-at-COMMIT, any commit
+#   groups  etcd-all kube-all
 #
 # It prints the absolute path of every binary asked for on stdout, one a line,
 # in the order asked; progress goes to stderr. Binaries are kept by version in
@@ -34,12 +32,11 @@ readonly kube_version=v1.38.0-rc.0
 # kubemark has left Kubernetes in 1.38, so hollow nodes are of the last version that has it.
 readonly hollow_version=v1.37.3
 readonly kwok_version=v0.8.0
-# What members of today's version must be able to run beside, and whose data they must read. The oldest is first.
-mapfile -t released_commits <"$(dirname "${BASH_SOURCE[0]}")/releases.txt"
+# releases.txt has the commits of all releases, the oldest first.
+last_release=$(tail -n 1 "$(dirname "${BASH_SOURCE[0]}")/releases.txt")
+readonly last_release
 
 readonly etcd_names=(etcd etcdctl etcdutl)
-released_names=(pebbledash-released)
-for ((n = 2; n <= ${#released_commits[@]}; n++)); do released_names+=("pebbledash-released-$n"); done
 readonly kube_names=(kube-apiserver kube-controller-manager kube-scheduler kubemark hollow-nodes)
 
 say() { printf 'peers: %s\n' "$*" >&2; }
@@ -52,8 +49,8 @@ die() {
 usage() {
 	cat >&2 <<-EOF
 		usage: build.sh NAME...
-		  names:  ${etcd_names[*]} kwok ${kube_names[*]} ${released_names[*]} pebbledash-last pebbledash-at-COMMIT
-		  groups: etcd-all kube-all released-all
+		  names:  ${etcd_names[*]} kwok ${kube_names[*]} pebbledash-last pebbledash-at-COMMIT
+		  groups: etcd-all kube-all
 	EOF
 	exit 2
 }
@@ -72,13 +69,7 @@ version_of() {
 	etcd) echo "$etcd_version" ;;
 	kwok) echo "$kwok_version" ;;
 	kube) if [[ $1 == kube-* ]]; then echo "${PEBBLEDASH_KUBE_VERSION:-$kube_version}"; else echo "${PEBBLEDASH_KUBE_VERSION:-$hollow_version}"; fi ;;
-	released)
-		local i
-		[[ $1 != pebbledash-at-* ]] || echo "${1#pebbledash-at-}"
-		for i in "${!released_names[@]}"; do
-			[[ ${released_names[i]} != "$1" ]] || echo "${released_commits[i]}"
-		done
-		;;
+	released) if [[ $1 == pebbledash-last ]]; then echo "$last_release"; else echo "${1#pebbledash-at-}"; fi ;;
 	esac
 }
 
@@ -111,21 +102,17 @@ build_kwok() {
 
 # build_released NAME OUT
 #
-# Benchmarks measure the last release, and any commit, so these have today's profile, as make build does. Only tests run the
-# earlier releases, so Kubernetes' libraries, which are half of their build, are not optimised.
+# Benchmarks measure these programs, so they have today's profile, as make build does.
 #
 # REQUIRES: the released lock, for the folder of the sources.
 build_released() {
 	local commit source app=github.com/pebbledash/pebbledash/cmd/pebbledash/app
-	local flags=(-trimpath -pgo="$here/../../cmd/pebbledash/cpu.pgo")
 	commit=$(version_of "$1") source=$cache/released-$commit
-	[[ $1 == pebbledash-at-* || $commit == "${released_commits[-1]}" ]] ||
-		flags=(-trimpath -tags=pebblegozstd -gcflags=all=-dwarf=false '-gcflags=k8s.io/...=-dwarf=false -N -l')
 	rm -rf "$source" && mkdir "$source" || return
 	git -C "$here/../.." archive "$commit" | tar -x -C "$source" ||
 		die "there is no commit $commit: it needs the whole history (git fetch --unshallow)"
 	[[ ! -f $source/cmd/pebbledash/internal/cli/version.go ]] || app=${app%/app}/internal/cli
-	CGO_ENABLED=1 GOGC=400 nice -n 10 go build -C "$source" "${flags[@]}" \
+	CGO_ENABLED=1 GOGC=400 nice -n 10 go build -C "$source" -trimpath -pgo="$here/../../cmd/pebbledash/cpu.pgo" \
 		-ldflags "-X $app.version=$commit -X $app.gitSHA=$commit" -o "$2" ./cmd/pebbledash || return
 	rm -rf "$source"
 }
@@ -218,12 +205,10 @@ main() {
 		case $arg in
 		etcd-all) names+=("${etcd_names[@]}") ;;
 		kube-all) names+=("${kube_names[@]}") ;;
-		released-all) names+=("${released_names[@]}") ;;
-		pebbledash-last) names+=("${released_names[-1]}") ;;
 		pebbledash-at-*) names+=("$arg") ;;
 		-h | --help) usage ;;
 		*)
-			case " ${etcd_names[*]} kwok ${kube_names[*]} ${released_names[*]} " in
+			case " ${etcd_names[*]} kwok ${kube_names[*]} pebbledash-last " in
 			*" $arg "*) names+=("$arg") ;;
 			*)
 				say "error: unknown peer '$arg'"

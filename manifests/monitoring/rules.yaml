@@ -31,7 +31,7 @@ groups:
           summary: The cluster has more members than Prometheus has targets.
           runbook: docs/alerts.md#a-member-is-away
           description: A pod may be pending, or a member was added and not started.
-      # Release c6eac26 does not report its voters. The second part of the rule is for that release, and counts all members.
+      # The second part of the rule counts all members. It applies if no member reports its voters.
       - alert: PebbledashQuorumEndangered
         expr: >-
           (sum by (job) (up{job="pebbledash"}) - (sum by (job) (etcd_server_is_learner{job="pebbledash"}) or 0 * count by (job) (up{job="pebbledash"}))) * 2

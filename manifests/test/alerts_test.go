@@ -191,7 +191,7 @@ func TestAlerts(t *testing.T) {
 	require.NotContains(t, firingAlerts(t, alerts, "load 1m\n\t"+`up{job="pebbledash",instance="m1"} 1+0x60
 	up{job="pebbledash",instance="m2"} 1+0x60
 	etcd_server_is_learner{job="pebbledash",instance="m2"} 1+0x60
-	`+knownPeers(2)), "PebbledashQuorumEndangered", "a voter and a learner of release c6eac26")
+	`+knownPeers(2)), "PebbledashQuorumEndangered", "a voter and a learner that report no voters")
 
 	// The alert must also fire if the gap counter is already 1 at the first scrape.
 	require.Equal(t, []string{"PebbledashBackupGap"},

@@ -7,7 +7,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"strconv"
 	"strings"
 	"testing"
 
@@ -183,25 +182,11 @@ func End(tb testing.TB, s *Server) {
 	}
 }
 
-// EachRelease calls the test function once for each commit in benchmarks/peers/releases.txt, in the subtests "released",
-// "released-2" and so on. The released programs are built from git.
-func EachRelease(t *testing.T, test func(t *testing.T, name string, old *Binary)) {
-	t.Helper()
-	root, err := moduleRoot()
-	if err != nil {
-		t.Fatal(err)
+// PreviousRelease returns the path of the last release's program, which is built from git. It skips a short test.
+func PreviousRelease(tb testing.TB) string {
+	tb.Helper()
+	if testing.Short() {
+		tb.Skip("may have to build the previous release")
 	}
-	commits, err := os.ReadFile(filepath.Join(root, "benchmarks", "peers", "releases.txt"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for i := range strings.Fields(string(commits)) {
-		name := "released"
-		if i > 0 {
-			name += "-" + strconv.Itoa(i+1)
-		}
-		t.Run(name, func(t *testing.T) {
-			test(t, name, Peer(t, "pebbledash-"+name))
-		})
-	}
+	return Peer(tb, "pebbledash-last").Path
 }

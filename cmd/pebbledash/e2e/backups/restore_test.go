@@ -125,10 +125,10 @@ func testKeys(t *testing.T, b *Bucket) {
 	require.ErrorContains(t, err, "encrypted with another key")
 }
 
-// testReleased restores and continues the repositories that release 5972a1f has written.
+// testReleased restores and continues the repositories that the previous release has written.
 func testReleased(t *testing.T, b *Bucket) {
 	t.Helper()
-	s := shopOf(t, server.Config{Binary: server.Peer(t, "pebbledash-released-3").Path})
+	s := shopOf(t, server.Config{Binary: server.PreviousRelease(t)})
 	key := filepath.Join(t.TempDir(), "key")
 	Repository{Program: s.program}.Run(t, "keygen", key)
 	inDirectory := func() Repository { return Repository{s.program, []string{"--repository=" + t.TempDir()}} }

@@ -32,8 +32,7 @@ func TestKubeadmRollback(t *testing.T) {
 
 func TestSwappedFolder(t *testing.T) {
 	c := newCluster(t, 1)
-	released := server.Peer(t, "pebbledash-released-3").Path
-	c.swapAll(released)
+	c.swapAll(c.ours)
 	c.put(0, "key", "good")
 	want := c.dump(0)
 	file := t.TempDir() + "/snapshot"
@@ -47,20 +46,8 @@ func TestSwappedFolder(t *testing.T) {
 		require.NoError(t, os.RemoveAll(c.path(0, "member")))
 		require.NoError(t, os.Rename(dir+"/member", c.path(0, "member")))
 	}
-	swapFolder(c.ours)
-	require.Contains(t, c.refusal(0, c.ours), "two stores")
-	require.NoError(t, os.RemoveAll(c.path(0, "member")))
-	c.swapAll(c.ours)
-	c.swapAll(c.ours)
-	require.FileExists(t, c.path(0, "member/VERSION"))
-	c.requireAll(want)
-	require.Contains(t, string(must(os.ReadFile(c.path(0, "member/wal")))), "newer Pebbledash")
-	require.NoError(t, os.Remove(c.path(0, "member/wal")))
-	require.Contains(t, c.refusal(0, released), "newer Pebbledash")
-	c.swapAll(c.ours)
 	for _, tool := range []string{c.ours, server.Peer(t, "etcdutl").Path} {
 		c.put(0, "key", "bad")
-		require.Contains(t, c.refusal(0, released), "member/wal", "an older release must not begin an empty store")
 		swapFolder(tool)
 		c.swapAll(c.ours)
 		require.Equal(t, asRestored(want), c.restoredDump(0))

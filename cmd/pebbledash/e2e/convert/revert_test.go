@@ -16,15 +16,9 @@ import (
 
 func TestRevertRefusesAtOnce(t *testing.T) {
 	c := newCluster(t, 3)
-	c.swapAll(server.Peer(t, "pebbledash-released-3").Path)
-	for i := range 2 {
-		c.members[i].Config().Env = []string{"ETCD_HOLD_FORMAT=true"}
-		c.swap(i, c.ours)
-		c.awaitHealth()
-	}
-	c.awaitRevertOutput("m3 runs a release that cannot revert")
+	c.swapAll(c.ours)
 	c.members[2].Config().PeerURL = must(server.FreeURLs(1))[0]
-	c.swap(2, server.Peer(t, "pebbledash-released-4").Path)
+	c.swap(2, server.PreviousRelease(t))
 	c.awaitHealth()
 	c.awaitRevertOutput("m3 cannot be reached")
 	require.NotContains(t, c.log(0), "no longer serving")

@@ -45,54 +45,32 @@ func (c *cluster) awaitNewestFormat() {
 	}
 }
 
-// TestUpgradeCanBeTakenBack upgrades a cluster with the hold, and takes the upgrade back.
-//
-// The data of each case comes from released-3, so that the hold has something to keep. released-4 raises its format at
-// once, but moves its files only at the next start. So the first upgrade from that release finds the old layout, and
-// the second one finds that release's own.
+// TestUpgradeCanBeTakenBack upgrades a cluster under load with the hold, takes the upgrade back, and then finishes it.
 func TestUpgradeCanBeTakenBack(t *testing.T) {
 	t.Parallel()
 	const hold = "ETCD_HOLD_FORMAT=true"
-	for _, release := range []string{"released-3", "released-4"} {
-		for _, size := range []int{1, 3} {
-			t.Run(fmt.Sprint(release, "/", size), func(t *testing.T) {
-				c := newCluster(t, size)
-				c.swapAll(server.Peer(t, "pebbledash-released-3").Path)
-				finish := c.load()
-				roll := func(program string, env ...string) {
-					for i := range size {
-						c.members[i].Config().Env = env
-						c.swap(i, program)
-						c.awaitHealth()
-						c.awaitWrite(i)
-					}
-				}
-				old := server.Peer(t, "pebbledash-"+release).Path
-				if release != "released-3" {
-					roll(old)
-					c.awaitNewestFormat()
-				}
+	old := server.PreviousRelease(t)
+	for _, size := range []int{1, 3} {
+		t.Run(fmt.Sprint(size), func(t *testing.T) {
+			c := newCluster(t, size)
+			c.swapAll(old)
+			c.awaitNewestFormat()
+			finish := c.load()
+			roll := func(program string, env ...string) {
 				for i := range size {
-					require.Equal(t, "VERSION", c.layout(i).file, "the hold has nothing to keep")
-				}
-
-				for range 2 {
-					before := c.layouts()
-					roll(c.ours, hold)
-					c.swap(0, c.ours) // Without the hold, the second start moves the files.
+					c.members[i].Config().Env = env
+					c.swap(i, program)
 					c.awaitHealth()
-					require.Equal(t, before, c.layouts(), "the hold is broken")
-					roll(old, hold)
+					c.awaitWrite(i)
 				}
-
-				roll(c.ours)
-				c.awaitNewestFormat()
-				roll(c.ours)
-				for i := range size {
-					require.Equal(t, layout{"member/VERSION", newestFormat}, c.layout(i))
-				}
-				finish()
-			})
-		}
+			}
+			before := c.layouts()
+			roll(c.ours, hold)
+			require.Equal(t, before, c.layouts(), "the hold is broken")
+			roll(old, hold)
+			roll(c.ours)
+			c.awaitNewestFormat()
+			finish()
+		})
 	}
 }

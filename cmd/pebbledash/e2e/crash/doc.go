@@ -77,9 +77,7 @@
 // The flag -programs selects the builds to test:
 //
 //   - "today" is the program under test.
-//   - "released" is the release at commit c6eac26, which is known to lose writes.
-//   - "upgraded" runs that release before the kill, and today's program afterwards. A leader is then required only once
-//     all members are running.
+//   - "upgraded" runs the previous release before the kill, and today's program afterwards.
 //
 // NB: these tests cannot detect a missing sync, because a killed process loses nothing that it has handed to
 // the kernel. The tests of storage/group check that writes are synced before they are acknowledged. Those tests

@@ -49,11 +49,6 @@ func (r *round) restartInStages(ctx context.Context) error {
 		few = 0
 		enough += r.random.IntN(len(order) - enough + 1)
 	}
-	if r.cfg.Binary != r.nextProgram {
-		// A majority of the current voters might not be enough. Data written by the older release (c6eac26) can make a
-		// member restart with the previous set of voters.
-		enough = len(order)
-	}
 	if err := r.countStale(ctx, order[:enough]); err != nil {
 		return err
 	}

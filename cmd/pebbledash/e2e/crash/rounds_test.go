@@ -16,7 +16,7 @@ import (
 // The settings of TestOutages.
 var (
 	roundsFlag    = flag.Int("rounds", 2, "number of clusters for each program; at most 1 with -short")
-	programsFlag  = flag.String("programs", "today,upgraded", "comma-separated programs to run: today, released, upgraded")
+	programsFlag  = flag.String("programs", "today,upgraded", "comma-separated programs to run: today, upgraded")
 	membersFlag   = flag.Int("members", 3, "initial number of members: 1, 3 or 5")
 	shortLogsFlag = flag.Bool("short-logs", false, "keep logs so short that a member needs a snapshot after a brief absence")
 )
@@ -50,12 +50,13 @@ func TestOutages(t *testing.T) {
 	}
 	for program := range strings.SplitSeq(*programsFlag, ",") {
 		t.Run(program, func(t *testing.T) {
-			require.Contains(t, []string{"today", "released", "upgraded"}, program, "unknown program in -programs")
+			require.Contains(t, []string{"today", "upgraded"}, program, "unknown program in -programs")
 			if program != "today" && target.Target != server.Pebbledash {
 				t.Skip("does not apply to etcd")
 			}
-			if program != "today" && testing.Short() {
-				t.Skip("may have to build the released version")
+			first := target.Path
+			if program != "today" {
+				first = server.PreviousRelease(t)
 			}
 			needsStale := program == "today" && target.Target == server.Pebbledash && !*shortLogsFlag
 			var total outageCounts
@@ -67,7 +68,7 @@ func TestOutages(t *testing.T) {
 			}
 			for seed := seeds.First(); !isDone(); seed++ {
 				total.rounds++
-				if !t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { total.add(runRound(t, program, seed, needsStale)) }) {
+				if !t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { total.add(runRound(t, program, first, seed, needsStale)) }) {
 					total.failedRounds++
 				}
 			}
@@ -79,20 +80,12 @@ func TestOutages(t *testing.T) {
 	}
 }
 
-// runRound starts a cluster, leads it through its outages, and checks all answers.
-func runRound(t *testing.T, program string, seed uint64, countsStale bool) outageCounts {
+// runRound starts a cluster with the program at the path first, leads it through its outages, and checks all answers.
+func runRound(t *testing.T, program, first string, seed uint64, countsStale bool) outageCounts {
 	t.Helper()
-	first := target.Path
-	next := target.Path
-	if program != "today" {
-		first = server.Peer(t, "pebbledash-released-2").Path
-	}
-	if program == "released" {
-		next = first
-	}
 	r := &round{
 		session: newIdleSession(seed), cluster: startCluster(t, first, *membersFlag, *shortLogsFlag),
-		initialSize: *membersFlag, nextProgram: next, countsStale: countsStale,
+		initialSize: *membersFlag, nextProgram: target.Path, countsStale: countsStale,
 	}
 	r.ledger.clustered = true
 	r.server = r.members[0]
@@ -113,10 +106,10 @@ func runRound(t *testing.T, program string, seed uint64, countsStale bool) outag
 	return r.counts
 }
 
-// scenariosOf returns the scenarios of a round: two for today's program, and one for an older release.
+// scenariosOf returns the scenarios of a round: two for today's program, and one for an upgrade.
 func scenariosOf(seed uint64, isToday bool) []scenario {
 	possible := slices.DeleteFunc(slices.Clone(scenarios), func(sc scenario) bool {
-		return sc.minMembers > *membersFlag || (!isToday && !sc.onlyGrows)
+		return sc.minMembers > *membersFlag
 	})
 	at := func(i uint64) scenario { return possible[i%uint64(len(possible))] }
 	n := seed - 1 // The first seed is 1.

@@ -23,23 +23,21 @@ type scenario struct {
 	killAt stepKind
 	// interrupts is set if the kill does not wait for the answer to that step.
 	interrupts bool
-	// onlyGrows is set if no member leaves a new cluster. Only these scenarios run with an older release.
-	onlyGrows bool
 	// minMembers is the smallest initial size that the scenario supports.
 	minMembers int
 }
 
 // scenarios are taken in turn. The default rounds take the first four.
 var scenarios = []scenario{
-	{name: "after growth", steps: (*round).growth, onlyGrows: true, minMembers: 1},
+	{name: "after growth", steps: (*round).growth, minMembers: 1},
 	{name: "right after a removal", steps: (*round).shrinkage, killAt: remove, minMembers: 3},
-	{name: "right after a promotion", steps: (*round).growthByLearner, killAt: promote, onlyGrows: true, minMembers: 3},
+	{name: "right after a promotion", steps: (*round).growthByLearner, killAt: promote, minMembers: 3},
 	{name: "after a majority was replaced", steps: (*round).replacement, minMembers: 3},
-	{name: "right after an addition", steps: (*round).growth, killAt: add, onlyGrows: true, minMembers: 3},
+	{name: "right after an addition", steps: (*round).growth, killAt: add, minMembers: 3},
 	{name: "after removals", steps: (*round).shrinkage, minMembers: 1},
-	{name: "during a promotion", steps: (*round).growthByLearner, killAt: promote, interrupts: true, onlyGrows: true, minMembers: 3},
-	{name: "right after a new voter has started", steps: (*round).growthByVoter, killAt: start, onlyGrows: true, minMembers: 3},
-	{name: "during an addition", steps: (*round).growthByVoter, killAt: add, interrupts: true, onlyGrows: true, minMembers: 3},
+	{name: "during a promotion", steps: (*round).growthByLearner, killAt: promote, interrupts: true, minMembers: 3},
+	{name: "right after a new voter has started", steps: (*round).growthByVoter, killAt: start, minMembers: 3},
+	{name: "during an addition", steps: (*round).growthByVoter, killAt: add, interrupts: true, minMembers: 3},
 }
 
 // A stepKind is the action of a step on its member.

@@ -4,7 +4,7 @@
 //	etcd_test.go      compares names, types, labels and buckets with etcd's
 //	mixin_test.go     checks the metrics that etcd-mixin's alerts and dashboards read
 //	values_test.go    checks the values after known requests
-//	released_test.go  checks that the metrics of earlier releases still exist
+//	released_test.go  checks that the metrics of the previous release still exist
 //	lint_test.go      checks the names, as promtool does
 //	page_test.go      checks that docs/metrics.md lists every metric
 //	traces_test.go    checks that spans arrive at an OpenTelemetry collector

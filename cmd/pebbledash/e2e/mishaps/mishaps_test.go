@@ -19,9 +19,6 @@ import (
 
 var sequences = flag.Int("sequences", 4, "the number of sequences of TestSequences, and of TestContainers")
 
-// previousRelease is the first release that repairs members.
-const previousRelease = "pebbledash-released-4"
-
 // A sequence is all that is drawn from one seed.
 type sequence struct {
 	size int
@@ -68,7 +65,7 @@ func (q sequence) begin(t *testing.T, program *server.Binary) *play {
 	t.Helper()
 	first := program
 	if q.isUpgraded = q.isUpgraded && program.Target != server.Etcd; q.isUpgraded {
-		first = &server.Binary{Path: server.Peer(t, previousRelease).Path}
+		first = &server.Binary{Path: server.PreviousRelease(t)}
 	}
 	s := newSite(t, first, q.size, q.hasWALDir)
 	s.write()
@@ -176,7 +173,7 @@ func TestUpgradeDuringRepair(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			old := &server.Binary{Path: server.Peer(t, previousRelease).Path}
+			old := &server.Binary{Path: server.PreviousRelease(t)}
 			s := newSite(t, old, 3, false)
 			h := s.hosts[0]
 			for _, stage := range []string{`repairing it`, `joining the cluster under a new ID`, `(?s)under a new ID.*applied a snapshot`} {

@@ -6,9 +6,6 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
-// firstGuardedRelease is v0.3.0, the first that records the volumes of the data and of the log.
-const firstGuardedRelease = "pebbledash-released-6"
-
 // The members are upgraded in turn, and then downgraded. Each loses its files as it changes, and another after that.
 func TestUpgradeInContainers(t *testing.T) {
 	t.Parallel()
@@ -16,7 +13,7 @@ func TestUpgradeInContainers(t *testing.T) {
 	if !hasRealDisks() {
 		t.Skip("needs root: the older release cannot tell a wiped tmpfs from a new one")
 	}
-	old := &server.Binary{Path: server.Peer(t, firstGuardedRelease).Path}
+	old := &server.Binary{Path: server.PreviousRelease(t)}
 	for _, l := range []layout{
 		{size: 3, data: onDisk, log: onDisk, level: atDataDir, root: overlayMount, laterState: "new"},
 		{size: 3, data: onFolder, log: inData, level: atParent, root: overlayMount, laterState: "existing"},

@@ -37,7 +37,7 @@ func TestPages(t *testing.T) {
 		if name == "README" && filepath.Dir(file) == pages {
 			continue // runPage prepends README.md to each page in its directory.
 		}
-		if name == "waits" || name == "start" || name == "older-releases" {
+		if name == "waits" || name == "start" {
 			continue // These pages have no commands.
 		}
 		if name == "backup" {

@@ -140,12 +140,3 @@ func TestLoginWithoutQuorum(t *testing.T) {
 		return strings.Contains(string(log), `"authentication failed","user":"root"`)
 	}, testTimeout, 50*time.Millisecond)
 }
-
-func TestOverviewWithReleasedMember(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it builds a released version")
-	}
-	old := server.Peer(t, "pebbledash-released-2")
-	_, _, await := startThree(t, func(cfg *server.Config) { cfg.Binary = old.Path })
-	require.NotContains(t, await("m3: The member runs an older version"), "All is well")
-}

@@ -23,21 +23,11 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
-// eachRelease runs a test once for each released program. The test also gets the path of the current program.
-func eachRelease(t *testing.T, test func(t *testing.T, old release, today string)) {
+// programs returns the paths of the previous release and of the program under test.
+func programs(t *testing.T) (old, today string) {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("may have to build the released versions")
-	}
-	ours := server.PebbledashOnly(t)
-	server.EachRelease(t, func(t *testing.T, name string, old *server.Binary) {
-		t.Helper()
-		t.Parallel()
-		r, ok := releases[name]
-		require.True(t, ok)
-		r.path = old.Path
-		test(t, r, ours.Path)
-	})
+	today = server.PebbledashOnly(t).Path
+	return server.PreviousRelease(t), today
 }
 
 func output(t *testing.T, binary string, args ...string) string {
@@ -81,30 +71,16 @@ func flags(t *testing.T, binary string, command []string) map[string]flag {
 	return found
 }
 
-// release describes a released version of the program. The struct lists that version's HTTP pages and gRPC
-// methods, because the test cannot ask the program for them.
-type release struct {
-	path string
-	// operatorPages are the paths that the operators' port serves.
-	operatorPages []string
-	// methods maps each gRPC service to a space-separated list of its methods.
-	methods []map[string]string
-}
-
-// args returns the flags that enable all of a member's pages. It also returns the base URLs of the metrics port and the
-// operators' port. The second URL is empty if the release has no operators' port.
-func (r release) args(t *testing.T) (args []string, metrics, operators string) {
+// pageArgs returns the flags that enable all of a member's pages, and the base URLs of the metrics port and the
+// operators' port.
+func pageArgs(t *testing.T) (args []string, metrics, operators string) {
 	t.Helper()
 	urls, err := server.FreeURLs(2)
 	require.NoError(t, err)
-	args = []string{"--enable-pprof", "--listen-metrics-urls=" + urls[0]}
-	if len(r.operatorPages) == 0 {
-		return args, urls[0], ""
-	}
-	return append(args, "--console", "--listen-operators-urls="+urls[1]), urls[0], urls[1]
+	return []string{"--enable-pprof", "--listen-metrics-urls=" + urls[0], "--console", "--listen-operators-urls=" + urls[1]}, urls[0], urls[1]
 }
 
-// pages are the paths that all releases serve on the client and metrics ports.
+// pages are the paths that the previous release serves on the client and metrics ports.
 var pages = []string{
 	"/health", "/livez?verbose", "/readyz?verbose", "/healthz?verbose", "/livez/serializable_read",
 	"/readyz/data_corruption", "/readyz/serializable_read", "/readyz/linearizable_read", "/readyz/non_learner",
@@ -115,75 +91,50 @@ var pages = []string{
 	"/debug/pprof/trace?seconds=1",
 }
 
-// firstMethods lists the gRPC methods of the first release, commit 58fbc72.
-var firstMethods = map[string]string{
-	"etcdserverpb.KV":          "Range Put DeleteRange Txn Compact",
+// methods lists the gRPC methods of the previous release, by service.
+var methods = map[string]string{
+	"etcdserverpb.KV":          "Range RangeStream Put DeleteRange Txn Compact",
 	"etcdserverpb.Watch":       "Watch",
 	"etcdserverpb.Lease":       "LeaseGrant LeaseRevoke LeaseKeepAlive LeaseTimeToLive LeaseLeases",
 	"etcdserverpb.Cluster":     "MemberAdd MemberRemove MemberUpdate MemberList MemberPromote",
 	"etcdserverpb.Maintenance": "Alarm Status Defragment Hash HashKV Snapshot MoveLeader Downgrade",
 	"etcdserverpb.Auth": "AuthEnable AuthDisable AuthStatus Authenticate UserAdd UserGet UserList UserDelete UserChangePassword " +
 		"UserGrantRole UserRevokeRole RoleAdd RoleGet RoleList RoleDelete RoleGrantPermission RoleRevokePermission",
-	"v3lockpb.Lock":                  "Lock Unlock",
-	"v3electionpb.Election":          "Campaign Proclaim Leader Observe Resign",
-	"grpc.health.v1.Health":          "Check Watch",
-	"pebbledash.backup.v1.Backup":    "Create",
-	"pebbledash.migration.Migration": "Begin Mirror Finish Abort Status",
+	"v3lockpb.Lock":                       "Lock Unlock",
+	"v3electionpb.Election":               "Campaign Proclaim Leader Observe Resign",
+	"grpc.health.v1.Health":               "Check List Watch",
+	"pebbledash.backup.v1.Backup":         "Create Changes",
+	"pebbledash.migration.Migration":      "Begin Mirror Finish Abort Status",
+	"pebbledash.history.v1.History":       "Versions",
+	"pebbledash.history.v1.ControlPlanes": "List",
+	"pebbledash.history.v1.Purge":         "Start Progress",
+	"pebbledash.history.v1.Quotas":        "List Set",
+	"pebbledash.member.v1.Repairs":        "Permit",
+	"pebbledash.search.v1.Search":         "Find",
 }
 
-// laterMethods lists the gRPC methods that the second release, commit c6eac26, added.
-var laterMethods = map[string]string{
-	"etcdserverpb.KV": "RangeStream", "grpc.health.v1.Health": "List", "pebbledash.history.v1.History": "Versions",
-}
-
-// operatorPages are the paths that the operators' port has served since the second release.
+// operatorPages are the paths that the previous release serves on the operators' port.
 var operatorPages = []string{
 	"/", "/version", "/livez?verbose", "/readyz?verbose", "/healthz?verbose", "/readyz/shutdown", "/statusz",
 	"/apis", "/apis/pebbledash.github.io", "/apis/pebbledash.github.io/v1alpha1", "/openapi/v2", "/openapi/v3",
-	"/console/", "/console/store", "/console/keys", "/console/live", "/console/live/changes", "/console/state",
+	"/console/", "/console/store", "/console/keys", "/console/find", "/console/live", "/console/live/changes", "/console/state",
 	"/console/console.css", "/console/console.js", "/console/icon.svg",
 }
 
-// releases describes the released versions, by the names that server.EachRelease gives them.
-var releases = map[string]release{
-	"released":   {methods: []map[string]string{firstMethods}},
-	"released-2": {methods: []map[string]string{firstMethods, laterMethods}, operatorPages: operatorPages},
-	"released-3": {methods: []map[string]string{firstMethods, laterMethods, thirdMethods}, operatorPages: thirdPages},
-	"released-4": {methods: []map[string]string{firstMethods, laterMethods, thirdMethods, fourthMethods}, operatorPages: thirdPages},
-	"released-5": fifthRelease,
-	"released-6": fifthRelease, // 21bf1c6 added no method and no page.
-	"released-7": {methods: append([]map[string]string{seventhMethods}, fifthRelease.methods...), operatorPages: thirdPages},
-}
+// newDefaults holds the flag defaults that differ from those of the previous release. The changelog gives the reasons.
+var newDefaults = map[string]string{"bump-revision": "", "cors": ""}
 
-// seventhMethods are the additions of c1c3d6b92.
-var seventhMethods = map[string]string{"pebbledash.member.v1.Repairs": "Permit"}
-
-// The additions of the third to the fifth release, commits 5972a1f, a36191b and d992ff5.
-var (
-	thirdMethods  = map[string]string{"pebbledash.backup.v1.Backup": "Changes", "pebbledash.search.v1.Search": "Find"}
-	thirdPages    = append([]string{"/console/find"}, operatorPages...)
-	fourthMethods = map[string]string{"pebbledash.history.v1.ControlPlanes": "List", "pebbledash.history.v1.Purge": "Start Progress"}
-	fifthMethods  = map[string]string{"pebbledash.history.v1.Quotas": "List Set"}
-	fifthRelease  = release{
-		methods: []map[string]string{firstMethods, laterMethods, thirdMethods, fourthMethods, fifthMethods}, operatorPages: thirdPages,
-	}
-)
-
-// newDefaults holds the flag defaults that differ from those of earlier releases. The changelog gives the reasons.
-var newDefaults = map[string]string{"bump-revision": "", "cors": "", "memtable-mib": "16"}
-
-// TestCommands checks that the current version still has all commands and flags of each release.
-func TestCommands(t *testing.T) { eachRelease(t, testCommands) }
-
-func testCommands(t *testing.T, old release, today string) {
-	t.Helper()
+// TestCommands checks that the current version still has all commands and flags of the previous release.
+func TestCommands(t *testing.T) {
+	t.Parallel()
+	old, today := programs(t)
 	commands := 0
 	all := 0
 	var compare func(command []string)
 	compare = func(command []string) {
 		commands++
 		is := flags(t, today, command)
-		for name, want := range flags(t, old.path, command) {
+		for name, want := range flags(t, old, command) {
 			all++
 			require.Contains(t, is, name, command)
 			if defaultValue, ok := newDefaults[name]; ok {
@@ -192,7 +143,7 @@ func testCommands(t *testing.T, old release, today string) {
 			require.Equal(t, want, is[name], "%v --%s", command, name)
 		}
 		there := subcommands(t, today, command)
-		for _, name := range subcommands(t, old.path, command) {
+		for _, name := range subcommands(t, old, command) {
 			require.Contains(t, there, name, command)
 			compare(append(slices.Clone(command), name))
 		}
@@ -217,14 +168,13 @@ func get(t *testing.T, url string) (status int, kind, body string) {
 // passedCheckPattern is the pattern for the "ok" lines of a verbose health page.
 var passedCheckPattern = regexp.MustCompile(`(?m)^\[\+\].* ok$`)
 
-// TestPages compares the HTTP pages of the current version with those of each release, on every port.
-func TestPages(t *testing.T) { eachRelease(t, testPages) }
-
-func testPages(t *testing.T, old release, today string) {
-	t.Helper()
-	wasArgs, wasMetrics, wasOperators := old.args(t)
-	isArgs, isMetrics, isOperators := old.args(t)
-	was := server.Run(t, server.Config{Binary: old.path, Args: wasArgs})
+// TestPages compares the HTTP pages of the current version with those of the previous release, on every port.
+func TestPages(t *testing.T) {
+	t.Parallel()
+	old, today := programs(t)
+	wasArgs, wasMetrics, wasOperators := pageArgs(t)
+	isArgs, isMetrics, isOperators := pageArgs(t)
+	was := server.Run(t, server.Config{Binary: old, Args: wasArgs})
 	is := server.Run(t, server.Config{Binary: today, Args: isArgs})
 	compare := func(from, to, page string) {
 		wantStatus, wantKind, wantBody := get(t, from+page)
@@ -232,13 +182,17 @@ func testPages(t *testing.T, old release, today string) {
 		status, kind, body := get(t, to+page)
 		require.Equal(t, wantStatus, status, "%s: %s", page, body)
 		require.Equal(t, wantKind, kind, page)
-		require.Subset(t, passedCheckPattern.FindAllString(body, -1), passedCheckPattern.FindAllString(wantBody, -1), page)
+		// The checks of post-start hooks checked nothing.
+		wantChecks := slices.DeleteFunc(passedCheckPattern.FindAllString(wantBody, -1), func(line string) bool {
+			return strings.Contains(line, "poststarthook/")
+		})
+		require.Subset(t, passedCheckPattern.FindAllString(body, -1), wantChecks, page)
 	}
 	for _, page := range pages {
 		compare(wasMetrics, isMetrics, page)
 		compare(was.Endpoint(), is.Endpoint(), page)
 	}
-	for _, page := range old.operatorPages {
+	for _, page := range operatorPages {
 		compare(wasOperators, isOperators, page)
 	}
 }
@@ -250,12 +204,11 @@ func (garbageCodec) Marshal(any) ([]byte, error) { return []byte{0xff}, nil }
 func (garbageCodec) Unmarshal([]byte, any) error { return nil }
 func (garbageCodec) Name() string                { return "proto" }
 
-// TestMethods checks that every gRPC method of a release is still implemented.
-func TestMethods(t *testing.T) { eachRelease(t, testMethods) }
-
-func testMethods(t *testing.T, old release, today string) {
-	t.Helper()
-	for _, binary := range []string{old.path, today} {
+// TestMethods checks that every gRPC method of the previous release is still implemented.
+func TestMethods(t *testing.T) {
+	t.Parallel()
+	old, today := programs(t)
+	for _, binary := range []string{old, today} {
 		conn, err := grpc.NewClient(strings.TrimPrefix(server.Run(t, server.Config{Binary: binary}).Endpoint(), "http://"),
 			grpc.WithTransportCredentials(insecure.NewCredentials()),
 			grpc.WithDefaultCallOptions(grpc.ForceCodec(garbageCodec{})))
@@ -269,12 +222,10 @@ func testMethods(t *testing.T, old release, today string) {
 			_ = stream.CloseSend()
 			return status.Code(stream.RecvMsg(t))
 		}
-		for _, methods := range old.methods {
-			for service, names := range methods {
-				require.Equal(t, codes.Unimplemented, call("/"+service+"/Nothing"))
-				for name := range strings.FieldsSeq(names) {
-					require.NotEqual(t, codes.Unimplemented, call("/"+service+"/"+name), "%s/%s of %s", service, name, binary)
-				}
+		for service, names := range methods {
+			require.Equal(t, codes.Unimplemented, call("/"+service+"/Nothing"))
+			for name := range strings.FieldsSeq(names) {
+				require.NotEqual(t, codes.Unimplemented, call("/"+service+"/"+name), "%s/%s of %s", service, name, binary)
 			}
 		}
 	}
@@ -292,12 +243,11 @@ func settings(t *testing.T, url string) map[string]string {
 	return found
 }
 
-// TestSettings checks that a release and the current version derive the same settings from environment variables, and
+// TestSettings checks that the previous release and the current version derive the same settings from environment variables, and
 // from a configuration file. It covers every flag of the release.
-func TestSettings(t *testing.T) { eachRelease(t, testSettings) }
-
-func testSettings(t *testing.T, old release, today string) {
-	t.Helper()
+func TestSettings(t *testing.T) {
+	t.Parallel()
+	old, today := programs(t)
 	urls, err := server.FreeURLs(3)
 	require.NoError(t, err)
 	// start runs a member, always on the same addresses, and returns its settings.
@@ -314,8 +264,8 @@ func testSettings(t *testing.T, old release, today string) {
 
 	var variables []string
 	var file strings.Builder
-	want := start(old.path, nil)
-	known := flags(t, old.path, nil)
+	want := start(old, nil)
+	known := flags(t, old, nil)
 	maps.DeleteFunc(want, func(name, value string) bool {
 		_, is := known[name]
 		return !is || value == "" || value == "CLASSIFIED" || slices.Contains([]string{"config-file", "data-dir", "help", "version"}, name)
@@ -336,7 +286,7 @@ func testSettings(t *testing.T, old release, today string) {
 	path := filepath.Join(t.TempDir(), "configuration.yaml")
 	require.NoError(t, os.WriteFile(path, []byte(file.String()), 0o600))
 
-	for _, binary := range []string{old.path, today} {
+	for _, binary := range []string{old, today} {
 		for by, is := range map[string]map[string]string{
 			"variables": start(binary, variables),
 			"file":      start(binary, nil, "--config-file="+path),

@@ -14,13 +14,10 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
-// TestReleasedAuditLog reads the audit log that release 5972a1f has written.
+// TestReleasedAuditLog reads the audit log that the previous release has written.
 func TestReleasedAuditLog(t *testing.T) {
-	if testing.Short() {
-		t.Skip("may have to build the released version")
-	}
 	t.Parallel()
-	old := start(t, newAuthority(t), server.Config{Binary: server.Peer(t, "pebbledash-released-3").Path, Args: []string{auditFlag}})
+	old := start(t, newAuthority(t), server.Config{Binary: server.PreviousRelease(t), Args: []string{auditFlag}})
 	const object = `{"apiVersion":"v1","kind":"ConfigMap","metadata":{"namespace":"shop","name":"c","uid":"u"%s}}`
 	now := func() string { return clock.Real{}.Now().UTC().Format("2006-01-02T15:04:05.000000Z") }
 	received := now()

@@ -19,7 +19,7 @@ func TestArchitectures(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			b := b
 			b.pebbledash = move.to
-			testReleasedData(t, b, move.from, true)
+			testReleasedData(t, b, move.from)
 			testDataAfterKill(t, move.to, move.from)
 			testRollingUpgrade(t, move.to, move.from)
 		})

@@ -51,23 +51,22 @@ func TestDamagedSoleMember(t *testing.T) {
 	requireKeyCount(t, one[0].client, saved)
 }
 
-// A member waits, alive and not ready, while its peers run a release that cannot replace it.
-func TestRepairWaitsForUpgrade(t *testing.T) {
-	if testing.Short() {
-		t.Skip("may have to build the released version")
-	}
+// A member waits, alive and not ready, while its peers have no quorum. Members of the previous release then repair it.
+func TestRepairWaitsForQuorum(t *testing.T) {
+	previous := server.PreviousRelease(t)
 	today := server.PebbledashOnly(t).Path
 	urls := newMemberURLs(t, 3)
 	dir := filepath.Join(t.TempDir(), "m")
-	old := startAll(t, server.Peer(t, "pebbledash-released-3").Path, dir, urls)
+	old := startAll(t, previous, dir, urls)
 	for _, m := range old {
 		t.Cleanup(func() { server.End(t, m) })
 	}
 	fillLarge(t, client(t, urls[0].client, ""), 2)
 	stop(t, old[0])
-	server.Damage(t, old[0].DataDir()+"/state/MANIFEST-*", 20)
+	stop(t, old[1])
+	server.Damage(t, old[0].DataDir()+"/member/state/MANIFEST-*", 20)
 	damaged := startAsync(t, today, dir, urls, 0)
-	waitForText(t, damaged.LogPath(), "runs an older version")
+	waitForText(t, damaged.LogPath(), "quorum")
 	for page, want := range map[string]int{"/livez": http.StatusOK, "/readyz": http.StatusServiceUnavailable} {
 		status, body, err := server.Get(t.Context(), nil, urls[0].client+page)
 		require.NoError(t, err)
@@ -77,10 +76,7 @@ func TestRepairWaitsForUpgrade(t *testing.T) {
 	require.NoError(t, err)
 	require.Regexp(t, "\npebbledash_member_repair_step [12]\n", metrics)
 
-	// One upgraded peer is enough, once it leads.
-	stop(t, old[1])
-	startAsync(t, today, dir, urls, 1)
-	moveLeaderTo(t, urls[1:], 0)
+	startAsync(t, previous, dir, urls, 1)
 	waitForText(t, damaged.LogPath(), "this member is repaired")
 	requireKeyCount(t, urls[0].client, 8)
 }

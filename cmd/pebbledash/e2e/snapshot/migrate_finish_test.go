@@ -165,12 +165,9 @@ func TestFinishFailsOverQuota(t *testing.T) {
 		m := newMigration(t, b, from[0].client, to[0].client)
 		kill, _ := m.start()
 		waitForText(t, m.output, " at revision 2")
-		// Also run the released version of "migrate finish". That version leaves the quota check to the member.
-		for _, m.binary = range []string{b.pebbledash, server.Peer(t, "pebbledash-released").Path} {
-			out, err := m.finish()
-			require.Error(t, err, out)
-			require.Contains(t, out, flag)
-		}
+		out, err := m.finish()
+		require.Error(t, err, out)
+		require.Contains(t, out, flag)
 		waitForText(t, m.output, flag)
 		kill()
 		require.Contains(t, run(t, b.pebbledash, "migrate", "status", "--to="+to[0].client), flag)

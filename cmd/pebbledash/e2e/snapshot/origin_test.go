@@ -28,8 +28,7 @@ func takeCopies(t *testing.T, b binaries) (r restoreCommands) {
 	t.Helper()
 	one := newMemberURLs(t, 1)
 	dir := t.TempDir()
-	// All versions can restore the backups of this release.
-	released := server.Peer(t, "pebbledash-released-3").Path
+	released := server.PreviousRelease(t)
 	s := start(t, released, filepath.Join(dir, "data"), one, 0)
 	defer server.End(t, s)
 	c := client(t, one[0].client, "")
@@ -52,11 +51,15 @@ func withBumpRevision(command []string, by int) []string {
 	return slices.Concat(command, []string{"--mark-compacted", fmt.Sprint("--bump-revision=", by)})
 }
 
-// withReleasedBinary returns a copy of command that runs the release at commit c6eac26 instead of the current version.
+// withReleasedBinary returns a copy of command that runs the previous release instead of the current version.
 func withReleasedBinary(t *testing.T, command []string) []string {
 	t.Helper()
-	old := server.Peer(t, "pebbledash-released-2")
-	return append([]string{old.Path}, command[1:]...)
+	return append([]string{server.PreviousRelease(t)}, command[1:]...)
+}
+
+// originFile returns the path of the file that tells which data member i was restored from.
+func originFile(dir string, i int) string {
+	return filepath.Join(fmt.Sprint(dir, i), "member", "ORIGIN")
 }
 
 // restoreEach restores the data directory of member i with commands[i], skipping nil commands. It returns the directory
@@ -106,10 +109,9 @@ func TestDifferentRestoresDoNotFormCluster(t *testing.T) {
 	b := findBinaries(t)
 	r := takeCopies(t, b)
 	for name, pair := range map[string][][]string{
-		"backups":                    {r.backup, r.laterBackup},
-		"snapshots of one revision":  {r.snapshot, r.laterSnapshot},
-		"bumps":                      {withBumpRevision(r.snapshot, 100), withBumpRevision(r.snapshot, 1000)},
-		"restored by an old version": {withReleasedBinary(t, r.backup), withReleasedBinary(t, r.laterBackup)},
+		"backups":                   {r.backup, r.laterBackup},
+		"snapshots of one revision": {r.snapshot, r.laterSnapshot},
+		"bumps":                     {withBumpRevision(r.snapshot, 100), withBumpRevision(r.snapshot, 1000)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -121,6 +123,17 @@ func TestDifferentRestoresDoNotFormCluster(t *testing.T) {
 			requireRefusal(t, other)
 		})
 	}
+	t.Run("restored by a release that wrote no origin", func(t *testing.T) {
+		t.Parallel()
+		urls := newMemberURLs(t, 2)
+		dir := restoreEach(t, urls, withBumpRevision(r.backup, 100), withBumpRevision(r.laterBackup, 100))
+		for i := range urls {
+			require.NoError(t, os.Remove(originFile(dir, i)))
+		}
+		one := startAsync(t, b.pebbledash, dir, urls, 0)
+		requireRefusal(t, startAsync(t, b.pebbledash, dir, urls, 1))
+		requireRefusal(t, one)
+	})
 	// The restored member tells the empty one that it lacks the cluster's data. That may happen before they first connect,
 	// so neither needs to have refused the other.
 	t.Run("one is not restored", func(t *testing.T) {
@@ -161,8 +174,7 @@ func TestEqualRestoresFormCluster(t *testing.T) {
 
 	requireRefusal(t, odd)
 	require.NoError(t, odd.Kill())
-	// Restore the refused member from the right backup, and run it with an older release. That release does not tell
-	// its peers which backup it was restored from. The peers must accept the member anyway.
+	// Restore the refused member from the right backup, and run it with the previous release.
 	mended := startAsync(t, withReleasedBinary(t, right)[0], restoreEach(t, urls[:3], nil, nil, withReleasedBinary(t, right)), urls[:3], 2)
 	waitForText(t, mended.LogPath(), readyText)
 }
@@ -174,8 +186,8 @@ func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 	t.Parallel()
 	b := findBinaries(t)
 	r := takeCopies(t, b)
-	older := withReleasedBinary(t, withBumpRevision(r.backup, 1000))
-	newer := withReleasedBinary(t, withBumpRevision(r.laterBackup, 1000))
+	older := withBumpRevision(r.backup, 1000)
+	newer := withBumpRevision(r.laterBackup, 1000)
 	for name, commands := range map[string][][]string{
 		"one is behind": {newer, newer, older},
 		"one is ahead":  {older, older, newer},
@@ -185,15 +197,17 @@ func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 			urls := newMemberURLs(t, 3)
 			dir := restoreEach(t, urls, commands...)
 			// Member 2 was restored from a different backup. Start it last, so that it does not become the leader.
-			startInOrder := func(binary string, args ...string) []*server.Server {
-				members := []*server.Server{startAsync(t, binary, dir, urls, 0, args...), startAsync(t, binary, dir, urls, 1, args...)}
+			startInOrder := func(args ...string) []*server.Server {
+				members := []*server.Server{startAsync(t, b.pebbledash, dir, urls, 0, args...), startAsync(t, b.pebbledash, dir, urls, 1, args...)}
 				waitForText(t, members[0].LogPath(), readyText)
 				waitForText(t, members[1].LogPath(), readyText)
-				return append(members, startAsync(t, binary, dir, urls, 2, args...))
+				return append(members, startAsync(t, b.pebbledash, dir, urls, 2, args...))
 			}
-			// Form the cluster with the release at commit c6eac26, which accepts members that were restored from
-			// different backups. Then upgrade.
-			members := startInOrder(older[0])
+			// Old releases let such members form a cluster. A false origin has the same effect.
+			origin, err := os.ReadFile(originFile(dir, 0))
+			require.NoError(t, err)
+			require.NoError(t, os.WriteFile(originFile(dir, 2), origin, 0o600))
+			members := startInOrder()
 			waitForText(t, members[2].LogPath(), readyText)
 			odd, err := client(t, urls[2].client, "").Status(t.Context(), urls[2].client)
 			require.NoError(t, err)
@@ -202,7 +216,7 @@ func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 					require.NoError(t, s.Kill())
 					require.NoError(t, os.Remove(s.LogPath()))
 				}
-				members = startInOrder(b.pebbledash, args...)
+				members = startInOrder(args...)
 			}
 			restart("--corrupt-check-time=200ms")
 			c := client(t, urls[0].client, "")

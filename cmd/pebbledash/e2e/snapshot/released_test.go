@@ -15,27 +15,22 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
-// TestReleasedData opens a data directory, a backup repository and a snapshot of each released version. Each
-// released version must also restore a snapshot of the current version, and refuse its full backup.
+// TestReleasedData opens a data directory, a backup repository and a snapshot of the previous release. That release must
+// also read a snapshot and a backup of the current version.
 func TestReleasedData(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts fourteen members")
-	}
-	b := findBinaries(t)
-	server.EachRelease(t, func(t *testing.T, name string, old *server.Binary) {
-		t.Helper()
-		testReleasedData(t, b, old.Path, name >= "released-4")
-	})
+	old := server.PreviousRelease(t)
+	testReleasedData(t, findBinaries(t), old)
 }
 
-func testReleasedData(t *testing.T, b binaries, old string, readsOurBackups bool) {
+func testReleasedData(t *testing.T, b binaries, old string) {
 	t.Helper()
 	folder := t.TempDir()
 	one := newMemberURLs(t, 1)
 	dir := func(name string) string { return filepath.Join(folder, name) }
+	endpoints := "--endpoints=" + one[0].client
 	// save takes a snapshot and a backup of the running member.
 	save := func(binary, name string, flags ...string) {
-		run(t, b.etcdctl, "--endpoints="+one[0].client, "--user=root:"+password, "snapshot", "save", dir(name+".db"))
+		run(t, b.etcdctl, endpoints, "--user=root:"+password, "snapshot", "save", dir(name+".db"))
 		backup(t, binary, one[0].client, dir("repository"), append(flags, "--user=root:"+password)...)
 	}
 	var want clientView
@@ -44,6 +39,7 @@ func testReleasedData(t *testing.T, b binaries, old string, readsOurBackups bool
 		t.Helper()
 		s := start(t, binary, dir(data), one, 0)
 		requireSameView(t, want, readClientView(t, one[0].client), data)
+		require.Regexp(t, `/registry .* 3.0 GiB +command`, run(t, binary, "quota", "list", endpoints, "--user=root:"+password), data)
 		beforeStop()
 		stop(t, s)
 	}
@@ -51,6 +47,7 @@ func testReleasedData(t *testing.T, b binaries, old string, readsOurBackups bool
 	s := start(t, old, dir("data"), one, 0)
 	c := client(t, one[0].client, "")
 	fillKeys(t, c)
+	run(t, old, "quota", "set", "/registry", "3Gi", "--force", endpoints)
 	addUsers(t, c)
 	want = readClientView(t, one[0].client)
 	save(old, "old")
@@ -65,55 +62,13 @@ func testReleasedData(t *testing.T, b binaries, old string, readsOurBackups bool
 
 	restore(t, old, dir("new.db"), dir("snapshot-of-new"), one, 0)
 	checkData(old, "snapshot-of-new", func() {})
-	if readsOurBackups {
-		run(t, old, "backup", "verify", "--repository="+dir("repository"))
-		return
-	}
-	require.Contains(t, runExpectingFailure(t, old, "backup", "verify", "--repository="+dir("repository")), "format 3")
+	run(t, old, "backup", "verify", "--repository="+dir("repository"))
 }
 
-// TestReleasedQuotas opens a data directory and a backup with a quota that d992ff5 has stored, and also a snapshot with one
-// that 21bf1c6 has stored.
-func TestReleasedQuotas(t *testing.T) {
-	if testing.Short() {
-		t.Skip("may have to build the released versions")
-	}
-	b := findBinaries(t)
-	for release, kept := range map[string][]string{"released-5": {"data", "backup"}, "released-6": {"data", "backup", "snapshot"}} {
-		t.Run(release, func(t *testing.T) {
-			old := server.Peer(t, "pebbledash-"+release).Path
-			folder := t.TempDir()
-			one := newMemberURLs(t, 1)
-			endpoints := "--endpoints=" + one[0].client
-			repository := filepath.Join(folder, "repository")
-			snapshot := filepath.Join(folder, "snapshot.db")
-			s := start(t, old, filepath.Join(folder, "data"), one, 0)
-			run(t, old, "quota", "set", "/registry", "3Mi", "--force", endpoints)
-			backup(t, old, one[0].client, repository)
-			run(t, b.etcdctl, endpoints, "snapshot", "save", snapshot)
-			stop(t, s)
-			restoreBackup(t, b.pebbledash, repository, "latest", filepath.Join(folder, "backup"), one, 0)
-			restore(t, b.pebbledash, snapshot, filepath.Join(folder, "snapshot"), one, 0)
-			for _, data := range kept {
-				s = start(t, b.pebbledash, filepath.Join(folder, data), one, 0)
-				require.Regexp(t, `/registry .* 3.0 MiB +command`, run(t, b.pebbledash, "quota", "list", endpoints), data)
-				stop(t, s)
-			}
-		})
-	}
-}
-
-// TestReleasedDataAfterKill checks that data written by a released version survives kills and an upgrade to the current
+// TestReleasedDataAfterKill checks that data written by the previous release survives kills and an upgrade to the current
 // version.
 func TestReleasedDataAfterKill(t *testing.T) {
-	if testing.Short() {
-		t.Skip("may have to build the released versions")
-	}
-	today := server.PebbledashOnly(t).Path
-	server.EachRelease(t, func(t *testing.T, _ string, old *server.Binary) {
-		t.Helper()
-		testDataAfterKill(t, today, old.Path)
-	})
+	testDataAfterKill(t, server.PebbledashOnly(t).Path, server.PreviousRelease(t))
 }
 
 func testDataAfterKill(t *testing.T, today, old string) {
@@ -133,7 +88,7 @@ func testDataAfterKill(t *testing.T, today, old string) {
 	stop(t, s)
 }
 
-// manyKeys is enough keys for a bulk delete. The current version uses bulk deletes only if all members support them.
+// manyKeys is enough keys for a bulk delete.
 const manyKeys = 6000
 
 // sendAllRequestKinds sends requests of all kinds, each as large as the limits allow.
@@ -193,17 +148,10 @@ func moveLeaderTo(t *testing.T, urls []memberURLs, i int) {
 	}, testTimeout, 50*time.Millisecond)
 }
 
-// TestRollingUpgrade upgrades a cluster from each released version, member by member, while a client writes. One
-// member is downgraded and upgraded again. Both versions take turns as leader.
+// TestRollingUpgrade upgrades a cluster from the previous release, member by member, while a client writes, and then takes
+// the upgrade back. Both versions take turns as leader.
 func TestRollingUpgrade(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts fourteen members")
-	}
-	today := server.PebbledashOnly(t).Path
-	server.EachRelease(t, func(t *testing.T, _ string, old *server.Binary) {
-		t.Helper()
-		testRollingUpgrade(t, today, old.Path)
-	})
+	testRollingUpgrade(t, server.PebbledashOnly(t).Path, server.PreviousRelease(t))
 }
 
 func testRollingUpgrade(t *testing.T, today, old string) {
@@ -236,10 +184,10 @@ func testRollingUpgrade(t *testing.T, today, old string) {
 	for _, step := range []struct {
 		member int
 		binary string
-	}{{0, today}, {1, today}, {1, old}, {1, today}, {2, today}} {
+	}{{0, today}, {1, today}, {2, today}, {1, old}, {0, old}, {2, old}} {
 		stop(t, members[step.member])
 		var err error
-		members[step.member], err = launch(t.Context(), step.binary, fmt.Sprint(folder, step.member), urls, step.member)
+		members[step.member], err = launch(t.Context(), step.binary, fmt.Sprint(folder, step.member), urls, step.member, "--hold-format")
 		require.NoError(t, err)
 		for _, i := range []int{step.member, (step.member + 1) % 3} {
 			moveLeaderTo(t, urls, i)
@@ -271,14 +219,11 @@ func testRollingUpgrade(t *testing.T, today, old string) {
 	require.Equal(t, []uint32{hashes[0], hashes[0], hashes[0]}, hashes)
 }
 
-// TestReleasedCommands runs the released version's backup and migrate commands against a current member, and the
-// current commands against a released member.
+// TestReleasedCommands runs the previous release's backup and migrate commands against a current member, and the
+// current commands against a member of that release.
 func TestReleasedCommands(t *testing.T) {
-	if testing.Short() {
-		t.Skip("may have to build the released version")
-	}
 	today := server.PebbledashOnly(t).Path
-	old := server.Peer(t, "pebbledash-released").Path
+	old := server.PreviousRelease(t)
 	for _, c := range []struct{ name, command, member string }{{"released", old, today}, {"today's", today, old}} {
 		t.Run(c.name, func(t *testing.T) {
 			from := newMemberURLs(t, 1)

@@ -124,7 +124,7 @@ func restore(t *testing.T, binary, file, dir string, urls []memberURLs, i int) {
 	}, keepRevisions(t, binary)...)...)
 }
 
-// keepRevisions returns the flags with which a program restores an exact copy. etcdutl and older releases need none.
+// keepRevisions returns the flags with which a program restores an exact copy. etcdutl and the previous release need none.
 func keepRevisions(t *testing.T, binary string) []string {
 	t.Helper()
 	if !strings.Contains(run(t, binary, "snapshot", "restore", "--help"), "--keep-revisions") {

@@ -76,14 +76,11 @@ func arePackedValues(t *testing.T, f vfs.File, source objstorage.Readable) bool 
 	return block.CompressionIndicator(kind[0]).Algorithm() == sstable.FastestCompression.ValueBlocks.Algorithm
 }
 
-// TestReleasedReadsTables checks that the released version can read sstables that the current version has written and
+// TestReleasedReadsTables checks that the previous release can read sstables that the current version has written and
 // merged. A downgrade must be possible until all members are upgraded.
 func TestReleasedReadsTables(t *testing.T) {
-	if testing.Short() {
-		t.Skip("may have to build the released version")
-	}
 	today := server.PebbledashOnly(t).Path
-	old := server.Peer(t, "pebbledash-released").Path
+	old := server.PreviousRelease(t)
 	urls := newMemberURLs(t, 2)
 	folder := filepath.Join(t.TempDir(), "m")
 	// A long election timeout keeps the leader stable on a busy machine.
@@ -104,7 +101,7 @@ func TestReleasedReadsTables(t *testing.T) {
 	stop(t, members[1])
 	then(today)
 	c := client(t, urls[1].client, "")
-	state := filepath.Join(folder+"1", "state")
+	state := filepath.Join(folder+"1", "member", "state")
 	text := strings.Repeat("Kubernetes' objects compress well. ", 3000)
 	const folders = 7
 	for i := 0; i < folders || compactedBytes(t, urls[1].client) == 0; i++ {
