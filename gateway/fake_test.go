@@ -168,6 +168,11 @@ func (f *fakeStore) Revision() int64  { return fakeRevision }
 func (f *fakeStore) Closed() int64    { return fakeRevision }
 func (f *fakeStore) Compacted() int64 { return f.compacted.Load() }
 
+func (*fakeStore) AwaitCompacted(ctx context.Context, _ int64) error {
+	<-ctx.Done()
+	return ctx.Err()
+}
+
 func (f *fakeStore) Changes(context.Context, []byte, []byte, int64, int64, func(*mvccpb.Event) error) error {
 	return nil
 }

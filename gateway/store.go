@@ -57,6 +57,8 @@ type Store interface {
 	Revision() int64
 	// Compacted returns the revision of the last compaction, or 0.
 	Compacted() int64
+	// AwaitCompacted waits until Compacted returns at least the given revision.
+	AwaitCompacted(ctx context.Context, revision int64) error
 
 	// LeaseRenewBatch renews the first leases of ids, at least one. The TTL of a lease that does not exist is 0.
 	LeaseRenewBatch(ctx context.Context, ids []int64) (ttls []int64, err error)

@@ -27,14 +27,8 @@ type Purger interface {
 	Purge(ctx context.Context, spans []mvcc.Span, checked evaluate.TableVersion) (number, revision int64, err error)
 	PurgeProgress(ctx context.Context) []member.PurgeProgress
 	PurgedAt(ctx context.Context, spans []mvcc.Span) ([]int64, error)
-}
-
-// purgeChecker is a [Purger] that has a dry run.
-type purgeChecker interface {
 	CheckPurge(ctx context.Context) ([]member.PurgeProgress, error)
 }
-
-var _ purgeChecker = (*member.Member)(nil)
 
 // PurgeServer serves the Purge service.
 type PurgeServer struct {
@@ -136,14 +130,13 @@ func (s *PurgeServer) Progress(ctx context.Context, r *historypb.PurgeProgressRe
 }
 
 func (s *PurgeServer) askMembers(ctx context.Context, r *historypb.PurgeProgressRequest) ([]member.PurgeProgress, error) {
-	checker, canCheck := s.Purger.(purgeChecker)
-	if !r.Check || !canCheck {
+	if !r.Check {
 		return s.Purger.PurgeProgress(ctx), nil
 	}
 	if _, err := s.admit(&historypb.StartPurgeRequest{Ranges: r.Ranges}); err != nil {
 		return nil, err
 	}
-	members, err := checker.CheckPurge(ctx)
+	members, err := s.Purger.CheckPurge(ctx)
 	if err != nil {
 		return nil, s.toGRPC(err)
 	}

@@ -1,7 +1,6 @@
 package watchsvc
 
 import (
-	"context"
 	"sync"
 )
 
@@ -13,12 +12,6 @@ import (
 //
 // The notification has the current revision, which kube-apiserver compacts only the next time. So a watch can also
 // resume after a compaction that its member has missed, for example because the member was dead or cut off.
-
-// compactionSource is a [Store] that reports its compactions.
-type compactionSource interface {
-	// AwaitCompacted waits until Store.Compacted returns at least the given revision.
-	AwaitCompacted(ctx context.Context, revision int64) error
-}
 
 // progressStreams is the set of the streams that have had a watch with progress notifications.
 type progressStreams struct {
@@ -53,9 +46,9 @@ func (p *progressStreams) wantProgress(revision int64) {
 }
 
 // followCompactions asks for progress notifications after each compaction, until the server or the hub stops.
-func (s *Server) followCompactions(source compactionSource) {
+func (s *Server) followCompactions() {
 	compacted := s.compactedAtStart
-	for source.AwaitCompacted(s.stopped, compacted+1) == nil {
+	for s.cfg.Store.AwaitCompacted(s.stopped, compacted+1) == nil {
 		compacted = s.cfg.Store.Compacted()
 		// After a raft snapshot, the store's revision can be below the compacted one for a while.
 		s.progressStreams.wantProgress(max(compacted, s.cfg.Store.Revision()))

@@ -9,10 +9,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
-	"github.com/pebbledash/pebbledash/storage/member"
 )
-
-var _ compactionSource = (*member.Member)(nil)
 
 func progressWatch(key string, start int64) *pb.WatchCreateRequest {
 	return &pb.WatchCreateRequest{Key: []byte(key), StartRevision: start, ProgressNotify: true}

@@ -29,11 +29,11 @@ const (
 	maxEndedIDs = 1 << 16
 )
 
-// Store is the part of gateway.Store that the Server uses. If it also has the method AwaitCompacted, quiet watches get
-// a progress notification after each compaction.
+// Store is the part of gateway.Store that the Server uses.
 type Store interface {
 	Revision() int64
 	Compacted() int64
+	AwaitCompacted(ctx context.Context, revision int64) error
 }
 
 // Config configures a Server. All fields are required.
@@ -112,9 +112,7 @@ func New(lifetime context.Context, base *service.Base, cfg Config) *Server {
 func (s *Server) Run() {
 	var following sync.WaitGroup
 	following.Go(s.followPressure)
-	if source, ok := s.cfg.Store.(compactionSource); ok {
-		following.Go(func() { s.followCompactions(source) })
-	}
+	following.Go(s.followCompactions)
 	select {
 	case <-s.Stopping:
 	case <-s.cfg.Hub.Done():
