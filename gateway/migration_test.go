@@ -10,7 +10,6 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/service/servicetest"
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 	"github.com/pebbledash/pebbledash/storage/alarm"
-	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -27,21 +26,6 @@ func TestBeginRefusesClusterInUse(t *testing.T) {
 	changes, _, err := store.Records(member.MigrationTable)
 	require.NoError(t, err)
 	require.Zero(t, changes)
-}
-
-// ImportUsers must fail if the destination has users that the source lacks. An interrupted attempt to finish the
-// migration can leave such users behind.
-func TestImportFindsSurplusUsers(t *testing.T) {
-	store := newFakeStore()
-	s, _ := serve(t, Config{}, store)
-	_, err := store.WriteRecords(t.Context(), auth.Table, 0, []mvcc.RecordWrite{{Key: "secret", Value: []byte("{}")}})
-	require.NoError(t, err)
-	require.True(t, auth.IsSecret("secret"))
-	require.NoError(t, s.newMigrationService().ImportUsers(t.Context(), nil), "a login has added this row")
-
-	_, err = store.WriteRecords(t.Context(), auth.Table, 1, []mvcc.RecordWrite{{Key: "surplus", Value: []byte("{}")}})
-	require.NoError(t, err)
-	require.ErrorContains(t, s.newMigrationService().ImportUsers(t.Context(), nil), "differ from the source's")
 }
 
 func TestMigrationFromItself(t *testing.T) {

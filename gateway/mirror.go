@@ -87,6 +87,9 @@ func (d *Destination) Reserve(ctx context.Context) (isPromoted bool, err error) 
 	return d.migration.Reserve(ctx)
 }
 
+// AdoptUsers makes the copied users valid, even if they are known to be out of date.
+func (d *Destination) AdoptUsers(ctx context.Context) error { return d.migration.AdoptUsers(ctx) }
+
 // EndWatches ends the watch streams of all clients. Call it before a gap is filled, whose changes are not the source's.
 func (d *Destination) EndWatches() { d.interceptor.EndWatches(errIncompleteCopy) }
 

@@ -20,8 +20,13 @@ func newAuthority(cfg *Config, store Store, stopping <-chan struct{}) *users.Aut
 		// "simple" is a valid Spec, so this cannot fail.
 		newTokens, _ = auth.NewTokensFactory(auth.TokenConfig{Spec: "simple", Clock: cfg.Clock})
 	}
+	var ignoresCertNames func() bool
+	if cfg.Mirror != nil {
+		ignoresCertNames = cfg.Mirror.IgnoresCertNames
+	}
 	return users.New(users.Config{
-		Store: store, Tokens: newTokens(store.Status().MemberID, store), ClientCertAuth: cfg.ClientCertAuth,
+		IgnoresCertNames: ignoresCertNames,
+		Store:            store, Tokens: newTokens(store.Status().MemberID, store), ClientCertAuth: cfg.ClientCertAuth,
 		BcryptCost: cfg.BcryptCost, RequestTimeout: cfg.RequestTimeout, Stopping: stopping, Logger: cfg.Logger, Clock: cfg.Clock,
 	})
 }

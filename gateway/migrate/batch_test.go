@@ -76,7 +76,7 @@ func TestBacklogIsNotInStep(t *testing.T) {
 	var reports []Progress
 	m := &migration{
 		cfg:    Config{Clock: now, Report: func(p Progress) { reports = append(reports, p) }},
-		source: &migrationpb.Source{}, src: &cluster{}, head: 1, lastArrival: now.Now(),
+		source: &migrationpb.Source{}, src: &cluster{}, head: 1,
 	}
 	m.batch = newBatch(m, &countingStream{}, 1)
 	var err error
@@ -87,10 +87,10 @@ func TestBacklogIsNotInStep(t *testing.T) {
 		require.NoError(t, m.spool.put(&pb.WatchResponse{
 			Header: &pb.ResponseHeader{Revision: revision},
 			Events: []*mvccpb.Event{{Kv: &mvccpb.KeyValue{Key: []byte("k"), ModRevision: revision}}},
-		}, now.Now()))
+		}, now.Now(), false))
 	}
 	now.Advance(time.Minute)
-	require.NoError(t, m.copyWatched(t.Context()))
+	require.NoError(t, m.copyWatched())
 	require.Equal(t, Progress{Phase: CatchUp, Revision: 1, SourceRevision: 3}, reports[0])
 }
 
@@ -116,12 +116,12 @@ func TestSlowBatchIsNotInStep(t *testing.T) {
 		t.Cleanup(spool.close)
 		m := &migration{cfg: Config{Clock: now}, source: &migrationpb.Source{}, spool: spool, head: 2}
 		m.batch = &batch{m: m, lastAdded: 1, lastAcked: 1, stream: &slowStream{wait: func() {
-			require.NoError(t, spool.put(&pb.WatchResponse{Header: &pb.ResponseHeader{Revision: 3}}, now.Now()))
+			require.NoError(t, spool.put(&pb.WatchResponse{Header: &pb.ResponseHeader{Revision: 3}}, now.Now(), false))
 			now.Advance(delay)
 		}}}
 		m.batch.begin()
 		require.NoError(t, m.batch.startRevision(2))
-		require.NoError(t, m.copyWatched(t.Context()))
+		require.NoError(t, m.copyWatched())
 		require.EqualValues(t, 2, m.batch.lastAcked)
 		require.Equal(t, want, m.phase())
 	}
@@ -191,7 +191,7 @@ func TestSubRevisions(t *testing.T) {
 	spool, err := newSpool(t.TempDir())
 	require.NoError(t, err)
 	defer spool.close()
-	m := &migration{cfg: Config{Clock: now, Report: func(Progress) {}}, source: &migrationpb.Source{}, src: &cluster{}, spool: spool, lastArrival: now.Now()}
+	m := &migration{cfg: Config{Clock: now, Report: func(Progress) {}}, source: &migrationpb.Source{}, src: &cluster{}, spool: spool}
 	m.batch = &batch{m: m, stream: stream, lastAdded: 2, lastAcked: 2}
 	m.batch.begin()
 	for i, revisions := range [][]int64{{2, 2, 3, 3}, {3, 4, 4}} {
@@ -199,9 +199,9 @@ func TestSubRevisions(t *testing.T) {
 		for _, revision := range revisions {
 			r.Events = append(r.Events, &mvccpb.Event{Kv: &mvccpb.KeyValue{ModRevision: revision}})
 		}
-		require.NoError(t, spool.put(r, now.Now()))
+		require.NoError(t, spool.put(r, now.Now(), false))
 	}
-	require.NoError(t, m.copyWatched(t.Context()))
+	require.NoError(t, m.copyWatched())
 	require.Equal(t, []int64{0, 1, 2, 0, 1}, stream.subs)
 }
 

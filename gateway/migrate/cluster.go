@@ -79,6 +79,8 @@ func parseURL(text string) (*url.URL, error) {
 	return u, nil
 }
 
+func isLocal(host string) bool { return host == "localhost" || net.ParseIP(host).IsLoopback() }
+
 // cluster is a connection to a member of the source or of the destination.
 type cluster struct {
 	conn        *grpc.ClientConn
@@ -94,6 +96,8 @@ type cluster struct {
 	// age is known only of the source.
 	age age
 }
+
+var errNoEndpoint = errors.New("no endpoint specified")
 
 // connect connects to one of e's URLs and logs in. The attempt number selects the URL, so that each retry goes to the
 // next member. The dial options are for tests.
@@ -112,7 +116,7 @@ func connect(ctx context.Context, e Endpoint, attempt int, options ...grpc.DialO
 
 func logIn(ctx context.Context, e Endpoint, attempt int, options []grpc.DialOption) (*cluster, error) {
 	if len(e.URLs) == 0 {
-		return nil, errors.New("no endpoint specified")
+		return nil, errNoEndpoint
 	}
 	u, err := parseURL(e.URLs[attempt%len(e.URLs)])
 	if err != nil {
@@ -225,6 +229,17 @@ func (c *cluster) head(ctx context.Context) (*pb.ResponseHeader, error) {
 
 func (c *cluster) status(ctx context.Context) (*pb.StatusResponse, error) {
 	return c.maintenance.Status(ctx, &pb.StatusRequest{})
+}
+
+// clientURLs returns the URLs that the voting members advertise.
+func (c *cluster) clientURLs(ctx context.Context) (urls []string, err error) {
+	list, err := pb.NewClusterClient(c.conn).MemberList(ctx, &pb.MemberListRequest{})
+	for _, member := range list.GetMembers() {
+		if !member.IsLearner {
+			urls = append(urls, member.ClientURLs...)
+		}
+	}
+	return urls, err
 }
 
 // findProduct sets c.runsPebbledash. It calls the Migration service to find out, which also tells the member's process.

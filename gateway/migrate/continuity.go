@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
@@ -35,6 +36,8 @@ const (
 	maxWitnessBytes = 32 << 10
 	// minRestoreTime is the least time that a watch is silent while its source is restored.
 	minRestoreTime = 500 * time.Millisecond
+	// maxPauses limits the pauses that wait for their checks. At the limit the watch waits too.
+	maxPauses = 128
 	// minRaise is more revisions than a Pebbledash can have written while the destination was away.
 	minRaise = 1 << 40
 )
@@ -145,21 +148,21 @@ func (m *migration) checkSource(ctx context.Context, all []witness) (head *pb.Re
 }
 
 // checkResumption returns errRestored if the source does not continue the destination's data. If isProven is false, only a
-// snapshot can tell.
-func (m *migration) checkResumption(ctx context.Context, dst *migrationpb.StatusResponse, src *pb.StatusResponse) (isProven bool, err error) {
+// snapshot can tell. saved is the last revision of a snapshot that is still to be replayed, or 0.
+func (m *migration) checkResumption(
+	ctx context.Context, dst *migrationpb.StatusResponse, src *pb.StatusResponse, saved int64,
+) (isProven bool, err error) {
 	last := dst.GetHeader().GetRevision()
 	if m.head < last {
 		return false, behindError(m.head, last)
 	}
-	if seen := copiedCompaction(dst); max(m.compacted, mvcc.FirstRevision) < seen {
-		return false, fmt.Errorf("the source had compacted revision %d, and now has not: %w", seen, errRestored)
+	// The destination's own compacted revision tells nothing, because a purge compacts it.
+	base := max(dst.Base, dst.GapEnd)
+	if max(m.compacted, mvcc.FirstRevision) < base {
+		return false, fmt.Errorf("the source had compacted revision %d, and now has not: %w", base, errRestored)
 	}
 	if last == mvcc.FirstRevision {
 		return false, nil
-	}
-	// A restore that raises the revision would look like a gap. But each of etcd's revisions needs an entry of its log.
-	if missed := m.head - last; missed > minRaise || (!m.src.runsPebbledash && uint64(missed) > src.RaftIndex) {
-		return false, fmt.Errorf("the source has jumped from revision %d to %d: %w", last, m.head, errRestored)
 	}
 	if last >= m.compacted {
 		first := max(last-maxWitnesses+1, dst.CompactRevision, mvcc.FirstRevision+1)
@@ -175,6 +178,10 @@ func (m *migration) checkResumption(ctx context.Context, dst *migrationpb.Status
 		if _, isProven, err = m.checkSource(ctx, m.witnesses.last(maxWitnesses)); err != nil || isProven {
 			return isProven, err
 		}
+	}
+	// A restore that raises the revision would look like a gap. But each of etcd's revisions needs an entry of its log.
+	if missed := m.head - max(last, base, saved); missed > minRaise || (!m.src.runsPebbledash && missed > int64(src.RaftIndex)) {
+		return false, fmt.Errorf("the source has jumped from revision %d to %d: %w", last, m.head, errRestored)
 	}
 	hasNewLog, err := m.hasNewLog(ctx, src)
 	if hasNewLog {
@@ -197,28 +204,38 @@ func (m *migration) hasNewLog(ctx context.Context, st *pb.StatusResponse) (bool,
 	return err == nil && st.GetHeader().GetMemberId() == head.MemberId && st.RaftIndex < known, err
 }
 
-// checkAfterPause is called with each response of the watch, before its changes are stored. If the watch was silent for long
-// enough, it checks that they continue the earlier ones.
-func (m *migration) checkAfterPause(ctx context.Context, r *pb.WatchResponse, arrival time.Time) error {
-	m.hasPaused = m.hasPaused || arrival.Sub(m.lastArrival) >= minRestoreTime
-	m.lastArrival = arrival
-	if n := len(r.Events); !m.hasPaused || n == 0 || r.Events[n-1].Kv.ModRevision <= m.batch.lastAdded {
-		return nil
+// checkPauses releases the responses that the spool holds, once the source has confirmed the changes before each. It returns
+// when ctx ends, or the source contradicts them.
+func (m *migration) checkPauses(ctx context.Context, pauses <-chan []witness) {
+	for {
+		var before []witness
+		select {
+		case before = <-pauses:
+		case <-ctx.Done():
+			return
+		}
+		// The first response follows the destination's changes, or a snapshot's.
+		if len(before) == 0 {
+			select {
+			case <-m.begun:
+			case <-ctx.Done():
+				return
+			}
+			before = m.witnesses.last(fewWitnesses)
+		}
+		_, _, err := m.checkSource(ctx, before)
+		for err != nil && !isContradiction(err) && clock.Sleep(ctx, m.cfg.Clock, retryInterval) == nil {
+			_, _, err = m.checkSource(ctx, before)
+		}
+		if err != nil {
+			m.spool.end(err, false)
+			return
+		}
+		m.spool.release()
 	}
-	m.hasPaused = false
-	if m.unchecked != nil {
-		return nil // The source has not answered the last check.
-	}
-	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
-	defer cancel()
-	before := m.witnesses.last(fewWitnesses)
-	_, _, err := m.checkSource(ctx, before)
-	if errors.Is(err, errRestored) || errors.Is(err, errOtherSource) {
-		return err
-	}
-	if err != nil {
-		// These may be the last changes of a source that has died, so they are stored. The next poll repeats the check.
-		m.unchecked = before
-	}
-	return nil
+}
+
+// isContradiction reports whether err means that the source does not continue the destination's data.
+func isContradiction(err error) bool {
+	return errors.Is(err, errRestored) || errors.Is(err, errOtherSource)
 }

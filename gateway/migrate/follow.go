@@ -3,7 +3,6 @@ package migrate
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -13,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 const (
@@ -30,7 +30,7 @@ func (m *migration) follow(ctx context.Context, until int64) error {
 	defer ticker.Stop()
 	for ticks := 0; ; {
 		began := m.cfg.Clock.Now()
-		err := m.copyWatched(ctx)
+		err := m.copyWatched()
 		if err != nil {
 			return err
 		}
@@ -53,22 +53,20 @@ func (m *migration) follow(ctx context.Context, until int64) error {
 			return ctx.Err()
 		}
 		if err != nil {
-			return m.storeRest(ctx, err)
+			return m.storeRest(err)
 		}
 	}
 }
 
 // storeRest stores the changes that have arrived before err, because the source may be gone for good. It returns err.
-func (m *migration) storeRest(ctx context.Context, err error) error {
-	if !errors.Is(err, errRestored) && !errors.Is(err, errOtherSource) {
-		_ = m.copyWatched(ctx) // err is the cause of any further error.
-	}
+func (m *migration) storeRest(err error) error {
+	_ = m.copyWatched() // err is the cause of any further error.
 	return err
 }
 
 // linger waits until the least time between two batches has passed since the given time.
 func (m *migration) linger(ctx context.Context, since time.Time) {
-	_ = sleep(ctx, m.cfg.Clock, m.cfg.session.batchInterval-m.cfg.Clock.Since(since)) // The next call notices if ctx has ended.
+	_ = clock.Sleep(ctx, m.cfg.Clock, m.cfg.session.batchInterval-m.cfg.Clock.Since(since)) // The next call notices if ctx has ended.
 }
 
 // errSilentWatch means that the source has changes, but its watch sends nothing.
@@ -86,7 +84,7 @@ func (m *migration) poll(ctx context.Context) error {
 	silence := now.Sub(cmp.Or(m.silentSince, now))
 	bounded, cancel := context.WithTimeout(ctx, max(answerTimeout, silence))
 	defer cancel()
-	head, _, err := m.checkSource(bounded, append(m.witnesses.last(1), m.unchecked...))
+	head, _, err := m.checkSource(bounded, m.witnesses.last(1))
 	if status.Code(err) == codes.DeadlineExceeded && m.cfg.Clock.Since(cmp.Or(m.silentSince, now)) < silenceTimeout {
 		m.silentSince = cmp.Or(m.silentSince, now)
 		return nil
@@ -95,7 +93,6 @@ func (m *migration) poll(ctx context.Context) error {
 		return fmt.Errorf("source: %w", err)
 	}
 	m.silentSince = time.Time{}
-	m.unchecked = nil
 	if head.Revision < m.batch.lastAcked {
 		return errOtherSource
 	}
@@ -122,16 +119,13 @@ func (m *migration) poll(ctx context.Context) error {
 const errSkipped = transientError("the source's watch has skipped revisions")
 
 // copyWatched sends the source's queued watch events to the destination.
-func (m *migration) copyWatched(ctx context.Context) error {
+func (m *migration) copyWatched() error {
 	for {
 		r, arrival, err := m.spool.take()
 		if err != nil && !m.spool.hasEndedWith(err) {
 			return err
 		}
-		if r != nil {
-			err = m.checkAfterPause(ctx, r, arrival)
-		}
-		if r == nil || err != nil {
+		if r == nil {
 			// Store what has arrived, also if the watch has ended.
 			began := m.cfg.Clock.Now()
 			failed := m.batch.drain()

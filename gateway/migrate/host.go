@@ -3,6 +3,8 @@ package migrate
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 	"time"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
@@ -29,10 +31,32 @@ type host interface {
 // command is the host of [Run] and [Finish].
 type command struct{}
 
-func (command) admit(_ context.Context, m *migration, st *migrationpb.StatusResponse) error {
-	if st.GetHeader().GetClusterId() == m.source.ClusterId {
+func (command) admit(ctx context.Context, m *migration, st *migrationpb.StatusResponse) error {
+	switch {
+	case st.GetHeader().GetClusterId() == m.source.ClusterId:
 		return errors.New("the source and the destination have the same cluster ID; if they are different clusters, " +
 			"create the destination with another --initial-cluster-token")
+	case st.On:
+		return nil
+	case st.Users.GetOutdated():
+		return errors.New("the destination has the keys and users of an aborted migration; empty it, and start over")
+	case m.cfg.AllowsOpenDestination || admitsWithoutCert(ctx, m.cfg.From.only(m.url)):
+		return nil
+	}
+	return m.checkDestinationClosed(ctx)
+}
+
+// checkDestinationClosed returns an error if other machines can connect to the destination without a certificate.
+func (m *migration) checkDestinationClosed(ctx context.Context) error {
+	urls, err := m.dst.clientURLs(ctx)
+	if err != nil {
+		return fmt.Errorf("destination: %w", err)
+	}
+	for _, url := range slices.Concat(m.cfg.To.URLs, urls) {
+		if u, err := parseURL(url); err == nil && !isLocal(u.Hostname()) && (u.Scheme == "http" || admitsWithoutCert(ctx, m.cfg.To.only(url))) {
+			return fmt.Errorf("the source demands a certificate, but anybody could connect to its copy at %s; "+
+				"start the destination with https and --trusted-ca-file, or set --allow-open-destination", url)
+		}
 	}
 	return nil
 }

@@ -76,6 +76,33 @@ func (c *cluster) headOfRefusal(ctx context.Context) (*pb.ResponseHeader, error)
 	return r.GetHeader(), err
 }
 
+// admitsWithoutCert reports whether e's only URL answers a client that has no certificate, be it with a refusal.
+func admitsWithoutCert(ctx context.Context, e Endpoint) bool {
+	config, err := e.tlsConfig()
+	if err != nil || config == nil || len(config.Certificates) == 0 {
+		return err == nil // The migration itself has none.
+	}
+	anonymous := Endpoint{URLs: e.URLs, TLS: config.Clone()}
+	anonymous.TLS.Certificates = nil
+	err = readAnonymously(ctx, anonymous)
+	return err == nil || isRefusal(err)
+}
+
+// readAnonymously makes one read at e's only URL, without a password.
+func readAnonymously(ctx context.Context, e Endpoint) error {
+	ctx, cancel := context.WithTimeout(ctx, silenceTimeout)
+	defer cancel()
+	e.User = ""
+	e.spare = nil
+	c, err := connect(ctx, e, 0)
+	if err != nil {
+		return err
+	}
+	defer c.close()
+	_, err = c.head(ctx)
+	return err
+}
+
 // ErrTwoClusters means that the URLs of an [Endpoint] lead to different clusters.
 var ErrTwoClusters = errors.New("the URLs lead to different clusters")
 

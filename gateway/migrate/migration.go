@@ -22,7 +22,9 @@ type Config struct {
 	From, To Endpoint
 	// WorkDir is the directory for the source's snapshot, and for the file that queues the watched changes.
 	WorkDir string
-	Clock   clock.Clock
+	// AllowsOpenDestination permits a destination that other machines read without a certificate, although the source demands one.
+	AllowsOpenDestination bool
+	Clock                 clock.Clock
 	// Report is called often with the migration's progress.
 	Report func(Progress)
 	// OnRetry receives each error that causes a retry.
@@ -35,6 +37,9 @@ type Config struct {
 
 // forCommand prepares the configuration of [Run] or [Finish].
 func (cfg Config) forCommand(ctx context.Context) (Config, error) {
+	if len(cfg.From.URLs) == 0 {
+		return cfg, errNoEndpoint
+	}
 	cfg.session = newSession(command{})
 	// The destination gets the source's users. Until it has their latest change, either password may be the right one.
 	switch from := cfg.From; {
@@ -54,16 +59,21 @@ func (cfg Config) hasPassword() bool { return cfg.From.User != "" || cfg.To.User
 
 // migration holds the state of one migration attempt, including its connections to both clusters.
 type migration struct {
-	cfg       Config
-	src, dst  *cluster
-	source    *migrationpb.Source
-	watch     pb.Watch_WatchClient
-	spool     *spool
-	batch     *batch
-	workers   sync.WaitGroup
-	cancel    context.CancelCauseFunc
-	users     userCopier
-	witnesses witnesses
+	cfg      Config
+	src, dst *cluster
+	// url is the source's member.
+	url     string
+	source  *migrationpb.Source
+	watch   pb.Watch_WatchClient
+	spool   *spool
+	batch   *batch
+	workers sync.WaitGroup
+	cancel  context.CancelFunc
+	users   userCopier
+	// witnesses has the last changes that were sent to the destination, and watched the last ones that were received.
+	witnesses, watched witnesses
+	// begun is closed when the destination is complete, and only the watch's changes remain.
+	begun chan struct{}
 	// sourceProcess is the source's migrationpb.StatusResponse.ProcessId, or 0.
 	sourceProcess uint64
 
@@ -78,12 +88,8 @@ type migration struct {
 	lastProgress time.Time
 	// silentSince is when the first of the last polls has begun that the source has not answered, or zero.
 	silentSince time.Time
-	// lastArrival is when the last response that was taken from the spool had arrived.
-	lastArrival time.Time
-	// hasPaused is set from a pause of the watch until the next change.
-	hasPaused bool
-	// unchecked holds the witnesses from before a pause, if the source has not answered for them.
-	unchecked []witness
+	// hasCheckedLogins is set once a mirror knows whether the source takes certificates for logins. users.copyMu guards it.
+	hasCheckedLogins bool
 	// isResuming is set if an earlier attempt has begun the migration.
 	isResuming bool
 }
@@ -107,6 +113,7 @@ func (m *migration) prepare(ctx context.Context) error {
 	if err := m.begin(ctx); err != nil {
 		return err
 	}
+	close(m.begun)
 	m.spaceWarning = checkSpace(ctx, m.cfg.To)
 	m.cfg.session.needsAllTTLs.Store(true)
 	if err := m.cfg.session.beginFollowing(ctx); err != nil {
@@ -114,16 +121,16 @@ func (m *migration) prepare(ctx context.Context) error {
 	}
 	// The source may have advanced during a long copy.
 	if err := m.poll(ctx); err != nil {
-		return m.storeRest(ctx, err)
+		return m.storeRest(err)
 	}
 	return m.follow(ctx, m.head)
 }
 
 // newMigration returns an attempt without connections, and its context.
 func newMigration(ctx context.Context, cfg Config) (*migration, context.Context) {
-	m := &migration{cfg: cfg}
+	m := &migration{cfg: cfg, begun: make(chan struct{})}
 	m.users.m = m
-	ctx, m.cancel = context.WithCancelCause(ctx)
+	ctx, m.cancel = context.WithCancel(ctx)
 	return m, ctx
 }
 
@@ -141,6 +148,7 @@ func (m *migration) connectSource(ctx context.Context, n int) (err error) {
 	// A proxy without a server behind it holds all calls.
 	ctx, cancel := context.WithTimeout(ctx, silenceTimeout)
 	defer cancel()
+	m.url = m.cfg.From.URLs[n%len(m.cfg.From.URLs)]
 	if m.src, err = connect(ctx, m.cfg.From, n); err != nil {
 		return err
 	}
@@ -174,7 +182,7 @@ func (m *migration) connectDestination(ctx context.Context, n int) error {
 }
 
 func (m *migration) close() {
-	m.cancel(nil)
+	m.cancel()
 	m.workers.Wait()
 	for _, c := range []*cluster{m.src, m.dst} {
 		if c != nil {
@@ -241,26 +249,39 @@ func (m *migration) resume(ctx context.Context, st *migrationpb.StatusResponse) 
 			return err
 		}
 	}
-	isProven, err := m.checkResumption(ctx, st, src)
+	file, saved := m.openSavedSnapshot(ctx, dstRevision)
+	if file != nil {
+		defer func() { _ = file.Close() }()
+	}
+	isProven, err := m.checkResumption(ctx, st, src, saved)
 	if err != nil {
 		return err
 	}
 	if !isProven && m.cfg.stoppedBy != nil {
-		return m.cfg.stoppedBy
+		return fmt.Errorf("%w; now it is at revision %d, and has compacted the changes that would tell whether it is the old data again",
+			m.cfg.stoppedBy, m.head)
 	}
-	// Avoid a download if a saved snapshot or a watch can supply the missing revisions.
-	if file, last := m.openSavedSnapshot(ctx, dstRevision); file != nil {
-		// The source must still have all later changes.
-		if last >= m.compacted && last <= m.head && m.mayWatchAfter(last, src) && m.watchFrom(ctx, last+1) == nil {
-			if err := m.copySnapshot(ctx, file, false); err != nil {
-				return err
-			}
-			_, _, err := m.checkSource(ctx, m.witnesses.last(maxWitnesses))
+	// Rights must end even if the changes have to wait.
+	if isProven {
+		if err := m.users.start(ctx); err != nil {
 			return err
 		}
-		_ = file.Close()
+	}
+	if err := m.cfg.session.checkRoom(0); err != nil {
+		return err
+	}
+	// Avoid a download if a saved snapshot or a watch can supply the missing revisions. The source must still have all later changes.
+	if file != nil && saved >= m.compacted && saved <= m.head && m.mayWatchAfter(saved, src) && m.watchFrom(ctx, saved+1) == nil {
+		if err := m.copySnapshot(ctx, file, false); err != nil {
+			return err
+		}
+		_, _, err := m.checkSource(ctx, m.witnesses.last(maxWitnesses))
+		return err
 	}
 	if !isProven || m.cfg.session.needsSnapshot.Load() || !m.mayWatchAfter(dstRevision, src) {
+		if file != nil {
+			_ = file.Close() // Its space is needed.
+		}
 		return m.copyNewSnapshot(ctx, isProven)
 	}
 	if err := m.watchFrom(ctx, dstRevision+1); err != nil {
@@ -280,14 +301,9 @@ func (m *migration) beginMigration(ctx context.Context, base int64) error {
 	return nil
 }
 
-// beginBatches starts to follow the users, and opens the stream that sends changes to the destination. The stream continues
-// from the destination's current revision.
+// beginBatches opens the stream that sends changes to the destination. The stream continues from the destination's current
+// revision.
 func (m *migration) beginBatches(ctx context.Context) error {
-	if m.src != nil {
-		if err := m.users.start(ctx); err != nil {
-			return err
-		}
-	}
 	st, err := m.dst.migration.Status(ctx, &migrationpb.StatusRequest{})
 	if err != nil {
 		return fmt.Errorf("destination: %w", err)

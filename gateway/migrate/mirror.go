@@ -40,6 +40,7 @@ type MirrorConfig struct {
 type Destination interface {
 	Dial(ctx context.Context) (net.Conn, error)
 	Reserve(ctx context.Context) (isPromoted bool, err error)
+	AdoptUsers(ctx context.Context) error
 	EndWatches()
 	Promote(ctx context.Context, revision int64) error
 }
@@ -156,6 +157,12 @@ func (s *Mirror) start(ctx context.Context) error {
 	if isPromoted {
 		s.Finished()
 		return s.dir.clearWorkDir("")
+	}
+	// An earlier copy has no source whose users it could wait for, and its owner has chosen to serve it.
+	if s.dir.notes().IsEarlier {
+		if err := s.dst.AdoptUsers(ctx); err != nil {
+			return err
+		}
 	}
 	st, err := s.readDestination(ctx)
 	if err != nil {

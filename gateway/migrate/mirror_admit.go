@@ -10,6 +10,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
 // Admission says which certificates a mirror admits, among those that its authorities have signed. The source might
@@ -20,6 +22,8 @@ type Admission struct {
 	LimitsClients bool
 	// LimitsPeers is the same for the peer port.
 	LimitsPeers bool
+	// FollowsLogins makes a certificate's name a login only if it is one at the source.
+	FollowsLogins bool
 	// Named describes the clients that the operator has named.
 	Named string
 	// OwnCertFile is the mirror's client certificate for the source, if it has one.
@@ -57,6 +61,8 @@ const (
 type admissionState struct {
 	own       atomic.Pointer[x509.Certificate]
 	admitsAll atomic.Bool
+	// ignoresCertNames is that of the notes.
+	ignoresCertNames atomic.Bool
 	// lastDoubt is the last error of CheckSourceAdmitsAll that was logged. Only reloadAdmission accesses it.
 	lastDoubt string
 
@@ -68,7 +74,30 @@ type admissionState struct {
 // startAdmission reads the files for the first time.
 func (s *Mirror) startAdmission() {
 	s.admission.admitsAll.Store(s.dir.notes().Admitted == AdmittedAll)
+	s.admission.ignoresCertNames.Store(s.dir.notes().IgnoresCertNames)
 	s.reloadAdmission()
+}
+
+// IgnoresCertNames reports whether a certificate's name is no login, because it is none at the source.
+func (s *Mirror) IgnoresCertNames() bool {
+	return s.cfg.Admission.FollowsLogins && s.admission.ignoresCertNames.Load()
+}
+
+// checkLogins finds out whether the source takes the name in a certificate for a login, and reports whether it has answered.
+//
+// REQUIRES: the source has authentication enabled.
+func (s *Mirror) checkLogins(ctx context.Context, url string) bool {
+	if !s.cfg.Admission.FollowsLogins || s.cfg.Admission.OwnCertFile == "" {
+		return true
+	}
+	err := readAnonymously(ctx, s.cfg.From.only(url))
+	if err != nil && !isRefusal(err) {
+		return false
+	}
+	if ignores := isEtcdError(err, rpctypes.ErrGRPCUserEmpty); s.admission.ignoresCertNames.Swap(ignores) != ignores {
+		s.note(func(n *mirrorNotes) { n.IgnoresCertNames = ignores })
+	}
+	return true
 }
 
 // RunAdmission follows the changes of the files on which [Mirror.CheckClient] depends, until ctx ends.
@@ -203,6 +232,9 @@ func (s *Mirror) describeAdmission() (lines []string) {
 		lines = append(lines, "every certificate of etcd's authority, as etcd's manifest does")
 	case a.Named != "":
 		lines = append(lines, a.Named)
+	}
+	if s.IgnoresCertNames() {
+		lines = append(lines, "only clients with a password, as at the source; to take a certificate's name for a login, set --client-cert-auth")
 	}
 	if s.admitsNoPeers() {
 		lines = append(lines, "no other members; "+peerRemedy)

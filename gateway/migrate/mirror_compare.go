@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // maxCompareTries limits the tries of one comparison. A try fails if the mirror has yet to hear of a compaction or a lease.
@@ -46,7 +47,7 @@ func (s *Mirror) Compare(ctx context.Context) (*migrationpb.Comparison, error) {
 	}
 	c, err := s.compareOnce(ctx)
 	for n := 1; n < maxCompareTries && (errors.Is(err, errCompactedDuringCompare) || errors.Is(err, errOtherTTL)); n++ {
-		if err = sleep(ctx, s.cfg.Clock, settingsInterval); err == nil {
+		if err = clock.Sleep(ctx, s.cfg.Clock, settingsInterval); err == nil {
 			c, err = s.compareOnce(ctx)
 		}
 	}
@@ -104,7 +105,7 @@ func (s *Mirror) compareOnce(ctx context.Context) (comparison, error) {
 func (s *Mirror) compareRegularly(ctx context.Context) {
 	// failedAt is when the last comparison has failed. The next one waits too, because the source may have done its part.
 	var failedAt time.Time
-	for sleep(ctx, s.cfg.Clock, pollInterval) == nil {
+	for clock.Sleep(ctx, s.cfg.Clock, pollInterval) == nil {
 		c := s.cfg.Clock
 		// A time in the future means that the clock was wrong.
 		isDue := c.Since(s.dir.notes().Comparison.Time).Abs() >= s.cfg.CompareEvery && c.Since(failedAt) >= min(s.cfg.CompareEvery, time.Hour)

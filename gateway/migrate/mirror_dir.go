@@ -11,9 +11,9 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
+	"github.com/pebbledash/pebbledash/pkg/flock"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/etcddir"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -40,6 +40,10 @@ type mirrorNotes struct {
 	NeedsCert bool     `json:"needsCert,omitempty"`
 	// Admitted says whose certificates the mirror has admitted.
 	Admitted Admitted `json:"admitted,omitempty"`
+	// IgnoresCertNames is set if the source takes no certificate's name for a login.
+	IgnoresCertNames bool `json:"ignoresCertNames,omitempty"`
+	// Former holds the URLs of the source from before a change of Given, until a new one has continued the copy.
+	Former []string `json:"former,omitempty"`
 	// HasPassword is set once the mirror was given a password for its source.
 	HasPassword bool `json:"hasPassword,omitempty"`
 	// InStepAt and SourceRevision may be a minute old.
@@ -136,7 +140,7 @@ func checkUnused(dataDir string) error {
 // A mirrorDir is the locked data directory of a mirror.
 type mirrorDir struct {
 	path string
-	lock *os.File
+	lock *flock.Lock
 
 	// mu guards saved and the file that holds it. No other lock is taken while it is held.
 	mu    sync.Mutex
@@ -151,15 +155,15 @@ func openMirrorDir(cfg MirrorConfig) (*mirrorDir, error) {
 	if err := os.MkdirAll(filepath.Join(path, incomingName), 0o700); err != nil {
 		return nil, err
 	}
-	lock, err := os.Open(path)
+	// Where a directory cannot be locked, the member's own lock still keeps a second process out.
+	lock, err := flock.Open(path, os.O_RDONLY, flock.Exclusive)
+	if errors.Is(err, flock.ErrLocked) {
+		return nil, fmt.Errorf("another mirror runs in %s", path)
+	}
 	if err != nil {
 		return nil, err
 	}
 	d := &mirrorDir{path: path, lock: lock}
-	// Some network file systems cannot lock a directory. The member's own lock then still keeps a second process out.
-	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
-		return nil, errors.Join(fmt.Errorf("another mirror runs in %s", path), d.close())
-	}
 	if err := d.load(cfg); err != nil {
 		return nil, errors.Join(err, d.close())
 	}
@@ -193,6 +197,7 @@ func (d *mirrorDir) load(cfg MirrorConfig) (err error) {
 		n.HasPassword = hasPassword
 		if hasNewSource {
 			// The operator's choice counts. The former members would lead back to the former source.
+			n.Former = slices.Compact(slices.Sorted(slices.Values(slices.Concat(n.Former, n.Given, n.Members))))
 			n.Given = slices.Sorted(slices.Values(cfg.From.URLs))
 			n.Members = nil
 		}
@@ -204,23 +209,7 @@ func (d *mirrorDir) setAside(to string) error {
 	earlier := d.saved
 	earlier.MoveTo = ""
 	earlier.IsEarlier = true
-	if err := os.MkdirAll(to, 0o700); err != nil {
-		return err
-	}
-	if err := writeNotes(to, earlier); err != nil {
-		return err
-	}
-	if err := engine.SyncDir(engine.OSFS(), filepath.Dir(to)); err != nil {
-		return err
-	}
-	err := os.Rename(filepath.Join(d.path, member.FolderName), filepath.Join(to, member.FolderName))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	if err := engine.SyncDir(engine.OSFS(), to); err != nil {
-		return err
-	}
-	if err := engine.SyncDir(engine.OSFS(), d.path); err != nil {
+	if err := moveCopy(engine.OSFS(), d.path, to, func() error { return writeNotes(to, earlier) }); err != nil {
 		return err
 	}
 	if err := d.clearWorkDir(""); err != nil {
@@ -232,6 +221,30 @@ func (d *mirrorDir) setAside(to string) error {
 		}
 		*n = mirrorNotes{Given: n.Given, Members: n.Members, NeedsCert: n.NeedsCert, Admitted: n.Admitted, HasPassword: n.HasPassword}
 	})
+}
+
+// moveCopy durably moves the member's files from a data directory to a new one below it, which mark first marks as a mirror's.
+func moveCopy(files engine.FS, from, to string, mark func() error) error {
+	if err := files.MkdirAll(to, 0o700); err != nil {
+		return err
+	}
+	if err := mark(); err != nil {
+		return err
+	}
+	// The new directory must be durable before it holds the only copy.
+	for _, dir := range []string{filepath.Dir(to), from} {
+		if err := engine.SyncDir(files, dir); err != nil {
+			return err
+		}
+	}
+	err := files.Rename(filepath.Join(from, member.FolderName), filepath.Join(to, member.FolderName))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := engine.SyncDir(files, to); err != nil {
+		return err
+	}
+	return engine.SyncDir(files, from)
 }
 
 func (d *mirrorDir) close() error { return d.lock.Close() }
@@ -272,16 +285,24 @@ func (d *mirrorDir) earlierPath(name string) string { return filepath.Join(d.pat
 
 // newEarlierName returns an unused name for a copy that ends now.
 func (d *mirrorDir) newEarlierName(now time.Time) string {
-	for copies := d.earlierCopies(); ; now = now.Add(time.Second) {
+	for copies := d.allCopies(); ; now = now.Add(time.Second) {
 		name := now.UTC().Format(earlierLayout)
-		if !slices.ContainsFunc(copies, func(path string) bool { return filepath.Base(path) == name }) {
+		if !slices.Contains(copies, d.earlierPath(name)) {
 			return name
 		}
 	}
 }
 
-// earlierCopies returns the paths of the copies that were set aside, oldest first.
-func (d *mirrorDir) earlierCopies() (paths []string) {
+// earlierCopies is like allCopies, without those that were promoted, and so are stores of their own.
+func (d *mirrorDir) earlierCopies() []string { return slices.DeleteFunc(d.allCopies(), isPromotedCopy) }
+
+func isPromotedCopy(path string) bool {
+	notes, _ := readNotes(path) // Its own start reports the error.
+	return notes.IsPromoted || notes.PromoteTo > 0
+}
+
+// allCopies returns the paths of the copies that were set aside, oldest first.
+func (d *mirrorDir) allCopies() (paths []string) {
 	entries, _ := os.ReadDir(filepath.Join(d.path, earlierName)) // The folder may be missing.
 	for _, e := range entries {
 		paths = append(paths, d.earlierPath(e.Name()))

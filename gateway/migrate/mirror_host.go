@@ -60,7 +60,8 @@ func (s *Mirror) checkRoom(bytes uint64) error {
 }
 
 func (s *Mirror) beginReplay(_ context.Context, _ *migration, _ *snapshot.File, isSeamless bool) error {
-	if !isSeamless {
+	// The early revisions of a first copy are complete, but nobody expects them.
+	if !isSeamless || s.currentPosition().inStepAt.IsZero() {
 		s.isIncomplete.Store(true)
 		s.dst.EndWatches()
 	}
@@ -77,9 +78,15 @@ func (s *Mirror) beginFollowing(ctx context.Context) error {
 		s.cfg.Logger.Warn("the history has a gap, because the source has compacted changes that the mirror had missed",
 			"after_revision", st.Gaps[n-1].From, "before_revision", st.Gaps[n-1].To)
 	}
-	if s.dir.notes().StopReason != "" {
+	notes := s.dir.notes()
+	if notes.StopReason != "" {
 		s.cfg.Logger.Warn("the source continues the copy again")
-		s.note(func(n *mirrorNotes) { n.StopReason = "" })
+	}
+	if notes.StopReason != "" || len(notes.Former) > 0 {
+		s.note(func(n *mirrorNotes) {
+			n.StopReason = ""
+			n.Former = nil
+		})
 	}
 	s.isIncomplete.Store(false)
 	s.change(func(p *position) { p.phase = CatchUp })
@@ -107,6 +114,9 @@ func (s *Mirror) sawSettings(ctx context.Context, m *migration, now settings) {
 	}
 	if warning := now.warning(); warning != "" {
 		s.logOnce("the mirror follows its source, but something is wrong", errors.New(warning))
+	}
+	if now.users.GetEnabled() && !m.hasCheckedLogins {
+		m.hasCheckedLogins = s.checkLogins(ctx, m.url)
 	}
 	if now.hasLogGrown && now.err == nil {
 		if err := s.learnMembers(ctx, m); err != nil && ctx.Err() == nil {

@@ -3,9 +3,8 @@ package migrate
 import (
 	"context"
 	"net"
+	"net/url"
 	"slices"
-
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
 // maxMemberURLs limits the learned URLs of the source.
@@ -25,22 +24,16 @@ func (s *Mirror) sourceURLs() []string {
 
 // isGiven reports whether the operator has named the URL. Another cluster at a URL that was only advertised says nothing
 // about the source.
-func (s *Mirror) isGiven(url string) bool { return slices.Contains(s.dir.notes().Given, url) }
+func (s *Mirror) isGiven(u string) bool { return slices.Contains(s.dir.notes().Given, u) }
 
 // learnMembers notes the client URLs of the source's members.
 func (s *Mirror) learnMembers(ctx context.Context, m *migration) error {
-	list, err := pb.NewClusterClient(m.src.conn).MemberList(ctx, &pb.MemberListRequest{})
+	urls, err := m.src.clientURLs(ctx)
 	if err != nil {
 		return err
 	}
-	var urls []string
-	for _, member := range list.Members {
-		for _, u := range member.ClientURLs {
-			if !member.IsLearner && len(urls) < maxMemberURLs && mayReplace(u, m.cfg.From.URLs[0]) {
-				urls = append(urls, u)
-			}
-		}
-	}
+	urls = slices.DeleteFunc(urls, func(u string) bool { return !mayReplace(u, m.url) })
+	urls = urls[:min(len(urls), maxMemberURLs)]
 	slices.Sort(urls)
 	if !slices.Equal(urls, s.dir.notes().Members) {
 		s.note(func(n *mirrorNotes) { n.Members = urls })
@@ -56,9 +49,6 @@ func mayReplace(advertised, working string) bool {
 		return false
 	}
 	w, err := parseURL(working)
-	isLocal := func(host string) bool {
-		ip := net.ParseIP(host)
-		return host == "localhost" || ip.IsLoopback() || ip.IsUnspecified()
-	}
-	return err == nil && a.Scheme == w.Scheme && (isLocal(w.Hostname()) || !isLocal(a.Hostname()))
+	isOurs := func(u *url.URL) bool { return isLocal(u.Hostname()) || net.ParseIP(u.Hostname()).IsUnspecified() }
+	return err == nil && a.Scheme == w.Scheme && (isOurs(w) || !isOurs(a))
 }

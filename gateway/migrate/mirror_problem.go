@@ -15,7 +15,7 @@ import (
 const (
 	silentAdvice = "Check etcd, and the way to it. The mirror keeps trying, and serves what it has. " +
 		`If etcd is lost for good, run "pebbledash mirror promote".`
-	stoppedAdvice = `The mirror keeps its copy, and serves it. To make that copy the store, run "pebbledash mirror promote". ` +
+	stoppedAdvice = `To make that copy the store, run "pebbledash mirror promote". ` +
 		`To follow the new data instead, run "pebbledash mirror reset", which keeps the copy readable.`
 	refusedAdvice = "Restart the mirror with the right --from-user or --from-cert. " +
 		"Until then it admits nobody, because it cannot know the source's users."
@@ -65,8 +65,10 @@ func (s *Mirror) findProblem(p position, notes mirrorNotes) problem {
 		return problem{}
 	case notes.IsEarlier:
 		return problem{text: notes.EndReason}
+	case notes.StopReason != "" && errors.As(replaced.err, new(stopError)):
+		return stoppedProblem(plainText(replaced.err), p)
 	case notes.StopReason != "":
-		return problem{notes.StopReason, stoppedAdvice, true}
+		return stoppedProblem(notes.StopReason, p)
 	case p.isSilent:
 		return s.silence(p)
 	case p.isConnected && len(p.settings.alarms) > 0:
@@ -76,7 +78,7 @@ func (s *Mirror) findProblem(p position, notes mirrorNotes) problem {
 	case p.isConnected:
 		return problem{text: p.settings.warning()}
 	case isReplaced:
-		return problem{replaced.String(), stoppedAdvice, true}
+		return stoppedProblem(replaced.String(), p)
 	case isRefused:
 		return problem{text: refused.String(), advice: refusedAdvice}
 	case hasOther:
@@ -85,6 +87,14 @@ func (s *Mirror) findProblem(p position, notes mirrorNotes) problem {
 		return s.silence(p)
 	}
 	return problem{}
+}
+
+func stoppedProblem(text string, p position) problem {
+	state := "The mirror keeps its copy, and serves it. "
+	if p.users.GetOutdated() {
+		state = "The mirror keeps its copy, but admits nobody, because the source has refused it. "
+	}
+	return problem{text: text, advice: state + stoppedAdvice, isStopped: true}
 }
 
 func (s *Mirror) silence(p position) problem {

@@ -2,11 +2,16 @@ package migrate
 
 import (
 	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -28,10 +33,13 @@ func (s *Mirror) Promote(ctx context.Context, r *migrationpb.PromoteRequest) (*m
 			return refuse("%v", err)
 		}
 	}
-	if s.currentPosition().phase == Replaying {
-		return refuse("it is replaying a snapshot, for which it needs no source; try again when that is done")
+	switch _, err := os.Stat(filepath.Join(s.dir.workDir(), snapshotName(own.Source.GetClusterId()))); {
+	case err == nil:
+		return refuse(`it has a snapshot to replay, for which it needs no source; see "pebbledash mirror status", and try again when that is done`)
+	case !errors.Is(err, fs.ErrNotExist):
+		return refuse("%v", err)
 	}
-	if own, err = s.readDestination(ctx); err != nil {
+	if own, err = s.awaitReceived(ctx); err != nil {
 		return refuse("%v", err)
 	}
 	if !isComplete(own) {
@@ -60,19 +68,36 @@ func (s *Mirror) Promote(ctx context.Context, r *migrationpb.PromoteRequest) (*m
 	return st, nil
 }
 
+// awaitReceived returns the member's status once it has stored all changes that were received, or the attempt has given them up.
+func (s *Mirror) awaitReceived(ctx context.Context) (*migrationpb.StatusResponse, error) {
+	for began := s.cfg.Clock.Now(); s.cfg.Clock.Since(began) < silenceTimeout; {
+		received := s.session.received.Load()
+		own, err := s.readDestination(ctx)
+		if err != nil || own.GetHeader().GetRevision() >= received {
+			return own, err
+		}
+		if err := clock.Sleep(ctx, s.cfg.Clock, batchInterval); err != nil {
+			return nil, err
+		}
+	}
+	return nil, errors.New("it is still storing changes that it has received; try again")
+}
+
 // completePromotion does what Promote has asked of this start, and reports whether the mirror is promoted.
 func (s *Mirror) completePromotion(ctx context.Context) (bool, error) {
 	// The replay of a snapshot may have begun just after the checks of Promote.
-	if _, err := s.replaySaved(ctx); err != nil {
-		return false, err
-	}
+	_, failed := s.replaySaved(ctx)
 	st, err := s.readDestination(ctx)
 	if err != nil {
 		return false, err
 	}
-	if !isComplete(st) {
-		s.cfg.Logger.Error("not promoting the mirror, because its copy is incomplete")
+	if failed != nil || !isComplete(st) {
+		s.cfg.Logger.Error("not promoting the mirror, because its copy is incomplete", "error", failed)
 		return false, s.dir.update(func(n *mirrorNotes) { n.PromoteTo = 0 })
 	}
-	return true, s.dst.Promote(ctx, s.dir.notes().PromoteTo)
+	revision := s.dir.notes().PromoteTo
+	if reached := st.GetHeader().GetRevision(); reached > revision {
+		revision = reached + 1
+	}
+	return true, s.dst.Promote(ctx, revision)
 }

@@ -6,12 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
 	"time"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // This file keeps a promoted mirror and its source from both taking writes.
@@ -26,7 +28,8 @@ const (
 // identifySources asks all URLs of the source who serves there. The mirror itself counts as nobody, and has errItself.
 func (s *Mirror) identifySources(ctx context.Context, own *migrationpb.StatusResponse) []identity {
 	from := s.cfg.From
-	from.URLs = s.sourceURLs()
+	// --from may have been changed by mistake.
+	from.URLs = slices.Compact(slices.Sorted(slices.Values(slices.Concat(s.sourceURLs(), s.dir.notes().Former))))
 	all := identifyAll(ctx, from)
 	for i, id := range all {
 		// Only an administrator sees the process. Otherwise the cluster ID tells, unless the source has the same.
@@ -63,6 +66,7 @@ func (s *Mirror) checkSourceGone(ctx context.Context, own *migrationpb.StatusRes
 			unclear = append(unclear, doubt)
 		}
 	}
+	promoted := slices.DeleteFunc(s.dir.allCopies(), func(path string) bool { return !isPromotedCopy(path) })
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err() // The source had no time to answer.
@@ -71,8 +75,11 @@ func (s *Mirror) checkSourceGone(ctx context.Context, own *migrationpb.StatusRes
 			strings.Join(working, ", "))
 	case isLost:
 		return nil
+	case len(promoted) > 0:
+		return fmt.Errorf("the earlier copy %s was promoted already, and may have clients; add --source-lost if nobody will use it", promoted[0])
 	case len(replaced) > 0:
-		return fmt.Errorf("a store with other data answers at %s, and may have clients; stop it, or add --source-lost if nobody will use it",
+		return fmt.Errorf("a store that is not known to continue this copy answers at %s, and may have clients or newer data; "+
+			"stop it, or add --source-lost if nobody will use it",
 			strings.Join(replaced, ", "))
 	case len(unclear) > 0:
 		return fmt.Errorf("the source may still be running, and two stores would then take writes: %s; "+
@@ -104,7 +111,7 @@ func describeDoubt(ctx context.Context, url string) string {
 func (s *Mirror) watchForReturn(ctx context.Context) {
 	var own *migrationpb.StatusResponse
 	var loggedAt time.Time
-	for sleep(ctx, s.cfg.Clock, returnInterval) == nil {
+	for clock.Sleep(ctx, s.cfg.Clock, returnInterval) == nil {
 		if own == nil {
 			own, _ = Status(ctx, s.to) // Without a quorum it fails, until the next time.
 		}

@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // config returns the configuration of a migration from one member of the source.
@@ -41,7 +43,7 @@ func (s *Mirror) followSource(ctx context.Context) error {
 			}
 		}
 		wait = longer(wait)
-		if sleep(ctx, s.cfg.Clock, wait) != nil {
+		if clock.Sleep(ctx, s.cfg.Clock, wait) != nil {
 			return nil
 		}
 	}
@@ -57,9 +59,6 @@ func (s *Mirror) followMember(ctx context.Context, url string) error {
 		s.Finished()
 		return ErrFinished
 	}
-	if err := s.checkRoom(0); err != nil {
-		return err
-	}
 	err = attempt(ctx, s.config(url), 0, func(ctx context.Context, m *migration) error { return m.follow(ctx, 0) })
 	if errors.Is(err, errRefused) {
 		_, failed := s.readDestination(ctx) // It may admit nobody now.
@@ -67,7 +66,8 @@ func (s *Mirror) followMember(ctx context.Context, url string) error {
 	}
 	// Once the restored source has compacted, it could pass for the old one after a gap. So the finding is kept.
 	if errors.Is(err, errRestored) && !errors.Is(err, errOtherCluster) && s.dir.notes().StopReason == "" {
-		s.note(func(n *mirrorNotes) { n.StopReason = plainText(err) })
+		reason := "at " + FormatTime(s.cfg.Clock.Now()) + " " + strings.TrimPrefix(plainText(err), "source: ")
+		s.note(func(n *mirrorNotes) { n.StopReason = reason })
 	}
 	return err
 }
@@ -88,11 +88,13 @@ func (s *Mirror) replaySaved(ctx context.Context) (*migrationpb.StatusResponse, 
 		if ctx.Err() != nil {
 			return st, ctx.Err()
 		}
+		s.isIncomplete.Store(!isComplete(st))
 		return st, removeSnapshot(m.snapshotPath())
 	}
+	defer func() { _ = file.Close() }()
 	m.head = last
 	if err := m.connectDestination(ctx, 0); err != nil {
-		return st, errors.Join(err, file.Close())
+		return st, err
 	}
 	// The next attempt finds out by itself if the snapshot is of a restored source.
 	switch err := m.copySnapshot(ctx, file, false); {

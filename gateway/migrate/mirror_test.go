@@ -21,6 +21,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/testing/ports"
+	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
@@ -92,35 +93,68 @@ func TestErrorsMakeMirrorWaitLonger(t *testing.T) {
 	})
 }
 
-// A crash at any step of the move leaves the member's files whole, and the next start completes the move.
+// A power cut at any step of the move leaves the member's files in a marked directory, and the next start completes the move.
 func TestSetAsideSurvivesCrashes(t *testing.T) {
-	for steps := range 4 {
-		dir := t.TempDir()
-		s := openTestMirror(t, dir, "http://source:2379")
-		require.NoError(t, os.MkdirAll(filepath.Join(dir, member.FolderName, "history"), 0o700))
-		require.NoError(t, s.endCopy("first", "restored"))
-		notes := s.dir.notes()
-		require.NoError(t, s.Close())
-		to := filepath.Join(dir, earlierName, notes.MoveTo)
-		for _, step := range []func() error{
-			func() error { return os.MkdirAll(to, 0o700) },
-			func() error { return os.WriteFile(filepath.Join(to, notesName+".tmp"), []byte("{"), 0o600) },
-			func() error {
-				return os.Rename(filepath.Join(dir, member.FolderName), filepath.Join(to, member.FolderName))
-			},
-		}[:steps] {
-			require.NoError(t, step())
-		}
-
-		s = openTestMirror(t, dir, "http://source:2379")
-		require.Equal(t, []string{to}, s.dir.earlierCopies())
-		require.DirExists(t, filepath.Join(to, member.FolderName, "history"))
-		require.NoDirExists(t, filepath.Join(dir, member.FolderName))
-		require.Empty(t, s.dir.notes().MoveTo)
-		info, err := ReadDirInfo(to)
-		require.NoError(t, err)
-		require.True(t, info.IsEarlier)
+	const from, to = "/data", "/data/earlier/1"
+	var crashes []*engine.MemFS
+	mem := engine.NewCrashableMem()
+	write := func(files engine.FS, dir, name string) error {
+		path := filepath.Join(dir, name)
+		return engine.ReplaceFile(files, path, path+".tmp", nil)
 	}
+	has := func(files engine.FS, path ...string) bool {
+		_, err := files.Stat(filepath.Join(path...))
+		return err == nil
+	}
+	require.NoError(t, mem.MkdirAll(filepath.Join(from, member.FolderName), 0o700))
+	require.NoError(t, write(mem, filepath.Join(from, member.FolderName), "state"))
+	require.NoError(t, errors.Join(engine.SyncDir(mem, from), engine.SyncDir(mem, "/")))
+	crash := func() { crashes = append(crashes, mem.CrashClone(engine.CrashCloneCfg{})) }
+	require.NoError(t, moveCopy(syncSpy{mem, crash}, from, to, func() error { return write(mem, to, notesName) }))
+	crash()
+	require.Greater(t, len(crashes), 3)
+	require.False(t, has(crashes[len(crashes)-1], from, member.FolderName), "the move is not durable")
+	for i, files := range crashes {
+		if !has(files, from, member.FolderName) {
+			require.True(t, has(files, to, notesName) && has(files, to, member.FolderName, "state"), "crash %d", i)
+			require.NoError(t, moveCopy(files, from, to, func() error { return write(files, to, notesName) }))
+			require.True(t, has(files, to, member.FolderName, "state"), "crash %d", i)
+		}
+	}
+}
+
+// syncSpy calls before each time that a directory is opened for a sync.
+type syncSpy struct {
+	engine.FS
+	before func()
+}
+
+func (s syncSpy) OpenDir(name string) (engine.File, error) {
+	s.before()
+	return s.FS.OpenDir(name)
+}
+
+// The next start sets the copy aside, and marks it.
+func TestEndCopy(t *testing.T) {
+	dir := t.TempDir()
+	s := openTestMirror(t, dir, "http://source:2379")
+	require.NoError(t, os.MkdirAll(filepath.Join(dir, member.FolderName, "history"), 0o700))
+	require.NoError(t, s.endCopy("first", "restored"))
+	require.NoError(t, s.Close())
+
+	s = openTestMirror(t, dir, "http://source:2379")
+	to := s.dir.earlierPath("first")
+	require.Equal(t, []string{to}, s.dir.earlierCopies())
+	require.DirExists(t, filepath.Join(to, member.FolderName, "history"))
+	require.NoDirExists(t, filepath.Join(dir, member.FolderName))
+	require.Empty(t, s.dir.notes().MoveTo)
+	info, err := ReadDirInfo(to)
+	require.NoError(t, err)
+	require.True(t, info.IsEarlier)
+
+	require.NoError(t, writeNotes(to, mirrorNotes{IsEarlier: true, IsPromoted: true}))
+	require.Empty(t, s.dir.earlierCopies(), "nobody may be told to delete a store")
+	require.Equal(t, []string{to + " was promoted, and is a store of its own; purge there"}, s.UnpurgedCopies())
 }
 
 func TestDamageEndsFewCopies(t *testing.T) {

@@ -3,6 +3,8 @@ package migrate
 import (
 	"context"
 	"time"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // paceBytes is the amount of data after which a pacer checks the rate and the disk.
@@ -25,7 +27,7 @@ func (p *pacer) add(ctx context.Context, bytes int, followingBytes uint64) error
 	}
 	if c := p.cfg.Clock; p.rate > 0 {
 		due := time.Duration(float64(p.unchecked) / float64(p.rate) * float64(time.Second))
-		if err := sleep(ctx, c, due-c.Since(p.checkedAt)); err != nil {
+		if err := clock.Sleep(ctx, c, due-c.Since(p.checkedAt)); err != nil {
 			return err
 		}
 		p.checkedAt = c.Now()

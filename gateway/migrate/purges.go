@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
@@ -39,14 +40,6 @@ func (m *migration) followPurges(ctx context.Context, st *migrationpb.StatusResp
 	return nil
 }
 
-// copiedCompaction returns a revision that the source is known to have compacted. A purge at the destination compacts further.
-func copiedCompaction(st *migrationpb.StatusResponse) int64 {
-	if st.CompactRevision <= st.PurgedRevision {
-		return max(st.Base, st.GapEnd)
-	}
-	return max(st.Base, st.GapEnd, st.CompactRevision)
-}
-
 // hashAfterPurge is hashBoth for a destination that a purge has compacted further than its source. The source's hash then comes
 // from a snapshot. Both results are nil for any other destination.
 func (m *migration) hashAfterPurge(ctx context.Context, revision int64) (got, want *pb.HashKVResponse, err error) {
@@ -54,15 +47,12 @@ func (m *migration) hashAfterPurge(ctx context.Context, revision int64) (got, wa
 	if err != nil {
 		return nil, nil, fmt.Errorf("destination: %w", err)
 	}
-	purged := st.PurgedRevision
-	if purged == 0 || st.CompactRevision > purged {
-		return nil, nil, nil
-	}
+	purged := st.CompactRevision
 	compacted, err := m.src.compacted(ctx, 0)
 	if err != nil {
 		return nil, nil, fmt.Errorf("source: %w", err)
 	}
-	if compacted >= purged {
+	if max(compacted, mvcc.FirstRevision) >= purged {
 		return nil, nil, nil
 	}
 	if got, err = m.dst.hash(ctx, revision, purged); err != nil {
@@ -97,8 +87,11 @@ func (s *Mirror) UnpurgedCopies() (problems []string) {
 			problems = append(problems, fmt.Sprintf("cannot look for further copies: %v", err))
 		}
 		for _, e := range entries {
-			if strings.HasPrefix(e.Name(), prefix) {
-				problems = append(problems, fmt.Sprintf(format, filepath.Join(dir, e.Name())))
+			switch path := filepath.Join(dir, e.Name()); {
+			case isPromotedCopy(path):
+				problems = append(problems, path+" was promoted, and is a store of its own; purge there")
+			case strings.HasPrefix(e.Name(), prefix):
+				problems = append(problems, fmt.Sprintf(format, path))
 			}
 		}
 	}

@@ -32,7 +32,9 @@ const (
 func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *migration) error) error {
 	var err error
 	learnerRefusals := 0 // in a row
+	pause := retryInterval
 	for n := 0; ; n++ {
+		began := cfg.Clock.Now()
 		err = attempt(ctx, cfg, n, fn)
 		if dial.IsLearner(err) {
 			learnerRefusals++
@@ -49,8 +51,14 @@ func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *migr
 			return err
 		}
 		cfg.OnRetry(err)
-		if sleep(ctx, cfg.Clock, retryInterval) != nil {
+		if cfg.session.isUrgent || cfg.Clock.Since(began) > maxRetryInterval {
+			pause = retryInterval
+		}
+		if clock.Sleep(ctx, cfg.Clock, pause) != nil {
 			return err
+		}
+		if (n+1)%len(cfg.From.URLs) == 0 && n >= len(cfg.From.URLs)*len(cfg.To.URLs) {
+			pause = longer(pause) // Every pair of URLs has failed.
 		}
 	}
 }
@@ -58,21 +66,6 @@ func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *migr
 // longer returns the pause after one more failure.
 func longer(pause time.Duration) time.Duration {
 	return min(max(2*pause, retryInterval), maxRetryInterval)
-}
-
-// sleep waits for d, or until ctx ends.
-func sleep(ctx context.Context, c clock.Clock, d time.Duration) error {
-	if d <= 0 {
-		return nil
-	}
-	timer := c.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C():
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }
 
 // callsForSnapshot reports whether the attempt after err must catch up from a snapshot.
@@ -117,6 +110,7 @@ func attempt(ctx context.Context, cfg Config, n int, fn func(context.Context, *m
 	if err == nil {
 		err = m.run(attemptCtx, n, fn)
 		m.close()
+		cfg.session.received.Store(0)
 	}
 	if callsForSnapshot(err) {
 		cfg.session.needsSnapshot.Store(true)
@@ -141,9 +135,6 @@ func (m *migration) run(ctx context.Context, n int, fn func(context.Context, *mi
 	}
 	if err = m.prepare(ctx); err == nil {
 		err = fn(ctx, m)
-	}
-	if err != nil && ctx.Err() != nil {
-		return context.Cause(ctx)
 	}
 	// Either cluster's users may have changed since the login. If a refusal lasts, it meets the next attempt's first call.
 	if cause, _ := errors.AsType[statusError](err); !errors.Is(err, errRefused) &&

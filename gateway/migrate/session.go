@@ -31,6 +31,8 @@ type session struct {
 	needsSnapshot atomic.Bool
 	// needsAllTTLs makes the next check of the leases ask for the TTL of each.
 	needsAllTTLs atomic.Bool
+	// received is the revision of the last change that the running attempt has received, or 0.
+	received atomic.Int64
 	// snapshots counts the requested snapshots.
 	snapshots atomic.Int64
 
@@ -76,7 +78,7 @@ func (s *session) beginDownload(ctx context.Context, c clock.Clock) (end func(),
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	if err := sleep(ctx, c, s.nextDownload.Sub(c.Now())); err != nil {
+	if err := clock.Sleep(ctx, c, s.nextDownload.Sub(c.Now())); err != nil {
 		<-s.downloading
 		return nil, err
 	}

@@ -9,12 +9,13 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
+	"github.com/pebbledash/pebbledash/pkg/flock"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/snapshot"
@@ -83,19 +84,18 @@ func (m *migration) openSavedSnapshot(ctx context.Context, dstRevision int64) (_
 // lockWorkDir locks the work directory, so that two migrations do not overwrite each other's snapshot file. It also
 // removes the files that a killed process has left behind, except the snapshot with which a migration can continue.
 func (m *migration) lockWorkDir() (unlock func(), err error) {
-	dir, err := os.Open(m.cfg.WorkDir)
+	dir, err := flock.Open(m.cfg.WorkDir, os.O_RDONLY, flock.Exclusive)
+	if errors.Is(err, flock.ErrLocked) {
+		return nil, transientError("another migration is using the same work directory and is still copying data")
+	}
 	if err != nil {
 		return nil, err
 	}
 	unlock = func() { _ = dir.Close() }
-	switch err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); {
-	case errors.Is(err, syscall.EWOULDBLOCK):
-		unlock()
-		return nil, transientError("another migration is using the same work directory and is still copying data")
-	case err != nil:
-		// Continue without the lock, because some network file systems cannot lock a directory. If two processes then
-		// garble the snapshot, snapshot.Open detects the damage. Remove nothing, because the files might be in use.
-		return unlock, nil
+	if dir.Err() != nil {
+		// If two processes now garble the snapshot, snapshot.Open detects the damage. Remove nothing, because the files might
+		// be in use.
+		return unlock, nil //nolint:nilerr // Some network file systems cannot lock a directory.
 	}
 	// A process uses these files only while it holds the lock.
 	entries, err := dir.ReadDir(0)
@@ -128,12 +128,15 @@ func (m *migration) copyNewSnapshot(ctx context.Context, isProven bool) error {
 	if err != nil {
 		return err
 	}
-	if isProven {
-		// The source may have been restored since.
-		if _, isProven, err = m.checkSource(ctx, m.witnesses.last(maxWitnesses)); err != nil {
-			return errors.Join(err, file.Close())
-		}
+	defer func() { _ = file.Close() }()
+	// The source may have been restored before the download, or died after it. The file then has to speak for itself.
+	bounded, cancel := context.WithTimeout(ctx, answerTimeout)
+	defer cancel()
+	_, isStillProven, err := m.checkSource(bounded, slices.Concat(m.witnesses.last(maxWitnesses), m.watched.last(1)))
+	if isContradiction(err) {
+		return errOtherSource // The spool does not continue the file, which the next attempt finds.
 	}
+	isProven = isProven && isStillProven
 	if err := m.copySnapshot(ctx, file, isProven); err != nil {
 		return err
 	}
@@ -143,9 +146,8 @@ func (m *migration) copyNewSnapshot(ctx context.Context, isProven bool) error {
 	return nil
 }
 
-// copySnapshot replays the part of a snapshot that the destination lacks, and closes the file. m.src may be nil.
+// copySnapshot replays the part of a snapshot that the destination lacks. m.src may be nil.
 func (m *migration) copySnapshot(ctx context.Context, file *snapshot.File, isProven bool) error {
-	defer func() { _ = file.Close() }()
 	compacted, _, err := file.Compacted()
 	if err != nil {
 		return err
@@ -154,7 +156,7 @@ func (m *migration) copySnapshot(ctx context.Context, file *snapshot.File, isPro
 	if err != nil {
 		return err
 	}
-	if err := m.cfg.session.beginReplay(ctx, m, file, isProven && gap.snapshotKeys == nil); err != nil {
+	if err := m.cfg.session.beginReplay(ctx, m, file, m.isResuming && compacted < gap.nextRev); err != nil {
 		return err
 	}
 	if err := m.beginMigration(ctx, compacted); err != nil {
@@ -163,6 +165,12 @@ func (m *migration) copySnapshot(ctx context.Context, file *snapshot.File, isPro
 	// The users guard the keys from the first one on.
 	if err := m.users.copyFromSnapshot(ctx, file); err != nil {
 		return err
+	}
+	if m.src != nil {
+		// The replay needs no source.
+		if err := m.users.start(ctx); err != nil && !isTransient(err) && !isContradiction(err) {
+			return err
+		}
 	}
 	if err := m.beginBatches(ctx); err != nil {
 		return err

@@ -29,6 +29,9 @@ type spool struct {
 	// completeEnd is the file offset at which the last complete watch response ends. The bytes after this offset are
 	// not ready to be read. They are the first fragments of a response, and might hold only part of a revision.
 	completeEnd int64
+	// holds has the offsets of the responses that follow a pause, and are not yet known to continue the earlier ones. Nothing
+	// is read beyond the first.
+	holds []int64
 	// newest is the highest header revision of all WatchResponses written to the spool.
 	newest int64
 	// lastArrival is when the last response was written.
@@ -56,8 +59,8 @@ func (s *spool) notify() {
 	}
 }
 
-// put appends a response.
-func (s *spool) put(r *pb.WatchResponse, at time.Time) error {
+// put appends a response. If isHeld is set, neither it nor later ones can be taken before a call of release.
+func (s *spool) put(r *pb.WatchResponse, at time.Time, isHeld bool) error {
 	record, err := proto.MarshalOptions{}.MarshalAppend(make([]byte, spoolHeaderBytes, spoolHeaderBytes+proto.Size(r)), r)
 	if err != nil {
 		return err
@@ -67,8 +70,14 @@ func (s *spool) put(r *pb.WatchResponse, at time.Time) error {
 	defer s.notify()
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.err != nil {
+		return s.err
+	}
 	if _, err := s.file.WriteAt(record, s.written); err != nil {
 		return err
+	}
+	if isHeld {
+		s.holds = append(s.holds, s.completeEnd)
 	}
 	s.newest = max(s.newest, r.Header.GetRevision())
 	s.lastArrival = at
@@ -100,12 +109,29 @@ func (s *spool) hasEndedWith(err error) bool {
 	return errors.Is(err, s.err)
 }
 
-// end saves the error that ended the watch, and wakes the spool's reader.
-func (s *spool) end(err error) {
+// release ends the oldest hold.
+func (s *spool) release() {
+	defer s.notify()
 	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.holds) > 0 && s.err == nil {
+		s.holds = s.holds[1:]
+	}
+}
+
+// end saves the first error that ends the watch, and wakes the spool's reader. The responses that are held are lost, unless
+// keepsHeld is set.
+func (s *spool) end(err error, keepsHeld bool) {
+	defer s.notify()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.err != nil {
+		return
+	}
 	s.err = err
-	s.mu.Unlock()
-	s.notify()
+	if keepsHeld {
+		s.holds = nil
+	}
 }
 
 // take removes and returns the oldest response. If no complete response is queued, it returns nil and the error that
@@ -113,7 +139,7 @@ func (s *spool) end(err error) {
 func (s *spool) take() (*pb.WatchResponse, time.Time, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.read == s.completeEnd {
+	if s.read == s.completeEnd || (len(s.holds) > 0 && s.read == s.holds[0]) {
 		return nil, time.Time{}, s.err
 	}
 	head := make([]byte, spoolHeaderBytes)

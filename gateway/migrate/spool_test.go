@@ -20,7 +20,7 @@ func TestFragments(t *testing.T) {
 	defer s.close()
 	put := func(id int64, fragment bool) {
 		t.Helper()
-		require.NoError(t, s.put(&pb.WatchResponse{WatchId: id, Fragment: fragment}, time.Unix(id, 0)))
+		require.NoError(t, s.put(&pb.WatchResponse{WatchId: id, Fragment: fragment}, time.Unix(id, 0), false))
 	}
 	take := func(want int64) {
 		t.Helper()
@@ -51,7 +51,7 @@ func TestFragments(t *testing.T) {
 	take(0)
 	put(7, true)
 	broken := errors.New("broken")
-	s.end(broken)
+	s.end(broken, false)
 	_, _, err = s.take()
 	require.ErrorIs(t, err, broken)
 }
@@ -87,11 +87,37 @@ func TestEtcdIsNotAskedForFragments(t *testing.T) {
 		require.NoError(t, err)
 		t.Cleanup(s.close)
 		w := &recordingWatch{failure: status.Error(codes.ResourceExhausted, "grpc: trying to send message larger than max")}
-		m := &migration{src: &cluster{watch: w, runsPebbledash: isPebbledash}, spool: s}
+		m := &migration{cfg: testConfig(), src: &cluster{watch: w, runsPebbledash: isPebbledash}, spool: s}
 		require.NoError(t, m.watchFrom(t.Context(), 2))
 		m.workers.Wait()
 		require.Equal(t, isPebbledash, w.request.Fragment)
 		_, _, err = s.take()
 		require.True(t, callsForSnapshot(err))
+	}
+}
+
+// A response after a pause waits for its check. It survives the watch's end only if that is asked for.
+func TestHolds(t *testing.T) {
+	broken := errors.New("broken")
+	for _, keepsHeld := range []bool{false, true} {
+		s, err := newSpool(t.TempDir())
+		require.NoError(t, err)
+		t.Cleanup(s.close)
+		takeAll := func() (ids []int64) {
+			for r, _, _ := s.take(); r != nil; r, _, _ = s.take() {
+				ids = append(ids, r.WatchId)
+			}
+			return ids
+		}
+		for id, isHeld := range []bool{false, true, false, true} {
+			require.NoError(t, s.put(&pb.WatchResponse{WatchId: int64(id)}, time.Unix(1, 0), isHeld))
+		}
+		require.Equal(t, []int64{0}, takeAll())
+		s.release()
+		require.Equal(t, []int64{1, 2}, takeAll())
+		s.end(broken, keepsHeld)
+		s.release()
+		require.Equal(t, keepsHeld, len(takeAll()) == 1)
+		require.ErrorIs(t, s.put(&pb.WatchResponse{}, time.Unix(1, 0), false), broken)
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
@@ -43,13 +44,17 @@ type settings struct {
 	hasLogGrown bool
 }
 
-// A userCopier copies the source's users during one attempt. One goroutine at a time uses it, except for its warning.
+// A userCopier copies the source's users during one attempt. It is safe for concurrent use.
 type userCopier struct {
 	m *migration
-	// have describes the destination's users.
-	have *migrationpb.Users
 	// isPassive is set if the destination is a mirror in another process, which copies the users by itself.
 	isPassive bool
+
+	// copyMu is held during each step, and guards the fields up to mu. It is taken before mu.
+	copyMu    sync.Mutex
+	isStarted bool
+	// have describes the destination's users.
+	have *migrationpb.Users
 	// isCompared is set once all rules were read in this attempt.
 	isCompared bool
 	// quietIndex is the source's raft index at which the users were last found equal.
@@ -81,51 +86,65 @@ func (s settings) warning() string {
 	return ""
 }
 
-// start copies the users, and then follows them in the background. If it must not go on, it ends the attempt.
+// start copies the users, and then follows them in the background, also after an error. Further calls do nothing.
 func (u *userCopier) start(ctx context.Context) error {
-	if err := u.check(ctx); err != nil {
+	u.copyMu.Lock()
+	defer u.copyMu.Unlock()
+	if u.isStarted {
+		return nil
+	}
+	u.isStarted = true
+	err := u.checkLocked(ctx)
+	u.m.workers.Go(func() { u.follow(ctx) })
+	if err != nil {
 		return fmt.Errorf("cannot copy the source's users: %w", err)
 	}
-	u.m.workers.Go(func() {
-		if err := u.follow(ctx); err != nil {
-			u.m.cancel(err)
-		}
-	})
 	return nil
 }
 
-// follow returns nil when ctx ends.
-func (u *userCopier) follow(ctx context.Context) error {
+// follow returns when ctx ends, or the users cannot be followed. The changes that have arrived by then are still stored.
+func (u *userCopier) follow(ctx context.Context) {
 	// passwords is nil unless a snapshot is on its way.
 	var passwords <-chan fetchedUsers
 	var checkDelay, fetchDelay time.Duration
 	for {
-		if passwords == nil && u.have.GetUnconfirmed() && !u.isPassive {
+		u.copyMu.Lock()
+		have := u.have
+		u.copyMu.Unlock()
+		// begun is nil once the attempt has begun. Until then it may fetch a snapshot anyway.
+		begun := u.m.begun
+		select {
+		case <-begun:
+			begun = nil
+		default:
+		}
+		if passwords == nil && begun == nil && have.GetUnconfirmed() && !u.isPassive {
 			passwords = u.fetchPasswords(ctx, fetchDelay)
 		}
 		interval := settingsInterval
-		if u.have.GetEnabled() {
+		if have.GetEnabled() {
 			interval = pollInterval
 		}
 		var err error
 		select {
 		case <-ctx.Done():
-			return nil
+			return
+		case <-begun:
 		case <-u.m.cfg.Clock.After(interval + checkDelay):
 			err = u.check(ctx)
 			checkDelay = delayAfter(err, checkDelay)
 		case r := <-passwords:
 			passwords = nil
-			if err = r.err; err == nil {
-				err = u.confirm(ctx, r.users)
-			}
+			err = u.confirm(ctx, r)
 			fetchDelay = delayAfter(err, fetchDelay)
-			u.passwordsErr = err
-			u.publish(ctx, settings{})
 		}
-		// Keys must not be copied if the wrong users would guard them.
-		if errors.Is(err, errRefused) || errors.Is(err, errRestored) || errors.Is(err, errOtherSource) {
-			return err
+		if errors.Is(err, errRefused) {
+			// A replay may take long, and must not delay the lock.
+			err = cmp.Or(lockDestination(ctx, u.m.cfg, u.m.cfg.From.only(u.m.url)), err)
+		}
+		if errors.Is(err, errRefused) || isContradiction(err) {
+			u.m.spool.end(err, false)
+			return
 		}
 	}
 }
@@ -148,7 +167,7 @@ func (u *userCopier) fetchPasswords(ctx context.Context, delay time.Duration) <-
 	result := make(chan fetchedUsers, 1)
 	u.m.workers.Go(func() {
 		var r fetchedUsers
-		if r.err = sleep(ctx, u.m.cfg.Clock, delay); r.err == nil {
+		if r.err = clock.Sleep(ctx, u.m.cfg.Clock, delay); r.err == nil {
 			r.users, r.err = readSnapshot(ctx, u.m, func(Progress) {}, usersOfSnapshot)
 		}
 		result <- r
@@ -183,6 +202,15 @@ func (u *userCopier) publish(ctx context.Context, now settings) {
 
 // check reads the source's status, and copies its rules if they have changed.
 func (u *userCopier) check(ctx context.Context) error {
+	u.copyMu.Lock()
+	defer u.copyMu.Unlock()
+	return u.checkLocked(ctx)
+}
+
+func (u *userCopier) checkLocked(ctx context.Context) error {
+	// A silent source must not keep a replay waiting for long.
+	ctx, cancel := context.WithTimeout(ctx, silenceTimeout)
+	defer cancel()
 	st, err := u.m.src.status(ctx)
 	if err != nil {
 		return markRefusal(err)
@@ -226,8 +254,8 @@ func (u *userCopier) copyRules(ctx context.Context, st *pb.StatusResponse) error
 	// A restore can lead to the same version with other users, so each attempt compares them once.
 	if hasChanged := want != versionOfUsers(u.have); hasChanged || hasNewLog || !u.isCompared || u.have.GetOutdated() {
 		err := u.list(ctx, want, hasNewLog)
-		if err != nil && hasChanged && !errors.Is(err, errRestored) && !errors.Is(err, errOtherSource) && status.Code(err) != codes.FailedPrecondition {
-			err = errors.Join(err, u.markOutdated(ctx))
+		if err != nil && hasChanged && !isContradiction(err) && status.Code(err) != codes.FailedPrecondition {
+			err = errors.Join(err, u.markOutdated(context.WithoutCancel(ctx)))
 		}
 		if err != nil {
 			return err
@@ -266,13 +294,22 @@ func (u *userCopier) list(ctx context.Context, v authVersion, passwordsMayDiffer
 }
 
 // confirm makes step 2 with the users of a snapshot, unless they have changed again.
-func (u *userCopier) confirm(ctx context.Context, all users) error {
+func (u *userCopier) confirm(ctx context.Context, all fetchedUsers) (err error) {
+	u.copyMu.Lock()
+	defer u.copyMu.Unlock()
+	defer func() {
+		u.passwordsErr = err
+		u.publish(ctx, settings{})
+	}()
+	if all.err != nil {
+		return all.err
+	}
 	now, err := u.m.src.authVersion(ctx)
 	if err != nil {
 		return err
 	}
 	if now != all.authVersion || now != versionOfUsers(u.have) {
-		return u.check(ctx)
+		return u.checkLocked(ctx)
 	}
 	head, _, err := u.m.checkSource(ctx, u.m.witnesses.last(fewWitnesses))
 	if err != nil {
@@ -284,6 +321,8 @@ func (u *userCopier) confirm(ctx context.Context, all users) error {
 // copyFromSnapshot copies the users of a snapshot that is about to be replayed, unless the destination knows better. It
 // does not call the source.
 func (u *userCopier) copyFromSnapshot(ctx context.Context, file *snapshot.File) error {
+	u.copyMu.Lock()
+	defer u.copyMu.Unlock()
 	all, err := usersOfSnapshot(file)
 	if err != nil || u.isPassive || u.have.GetOutdated() || all.isBefore(versionOfUsers(u.have)) {
 		return err
@@ -315,6 +354,9 @@ func (u *userCopier) replace(ctx context.Context, r *migrationpb.ReplaceUsersReq
 // lockDestination makes step 3 for a source that has refused the migration at e's only URL. A store that has replaced the
 // source has no say, and the result is then errOtherCluster or errRestored.
 func lockDestination(ctx context.Context, cfg Config, e Endpoint) error {
+	if cfg.stoppedBy != nil {
+		return cfg.stoppedBy
+	}
 	dst, st, err := firstAnswering(ctx, cfg.To)
 	if err != nil {
 		return fmt.Errorf("destination: %w", err)

@@ -6,6 +6,7 @@ import (
 	"math"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -63,16 +64,21 @@ func (m *migration) watchFrom(ctx context.Context, revision int64) error {
 		return err
 	}
 	m.watch = w
+	pauses := make(chan []witness, maxPauses)
 	m.workers.Go(func() {
 		defer cancel()
-		m.spool.end(m.fillSpool(ctx, w))
+		err := m.fillSpool(ctx, w, pauses)
+		// A broken connection will answer no check. Its last changes may be those of a source that has died.
+		m.spool.end(err, status.Code(err) == codes.Unavailable)
 	})
+	m.workers.Go(func() { m.checkPauses(ctx, pauses) })
 	return nil
 }
 
-// fillSpool returns the error that has ended the watch.
-func (m *migration) fillSpool(ctx context.Context, w pb.Watch_WatchClient) error {
+// fillSpool returns the error that has ended the watch. For each response that it holds, it sends the changes before it.
+func (m *migration) fillSpool(ctx context.Context, w pb.Watch_WatchClient, pauses chan<- []witness) error {
 	room := pacer{cfg: m.cfg}
+	lastChangeAt := m.cfg.Clock.Now()
 	for {
 		r, err := w.Recv()
 		if err == nil {
@@ -86,13 +92,32 @@ func (m *migration) fillSpool(ctx context.Context, w pb.Watch_WatchClient) error
 		if err == nil {
 			err = room.add(ctx, proto.Size(r), 0)
 		}
-		if err == nil {
-			err = m.spool.put(r, m.cfg.Clock.Now())
-		}
 		if err != nil {
 			return err
 		}
-		if n := len(r.Events); n > 0 && m.src.isFarBehind(r.Events[n-1].Kv.ModRevision, r.Header.GetRevision()) {
+		// A progress notification cannot be checked, but it changes no key.
+		now := m.cfg.Clock.Now()
+		isHeld := len(r.Events) > 0 && now.Sub(lastChangeAt) >= minRestoreTime
+		if err := m.spool.put(r, now, isHeld); err != nil {
+			return err
+		}
+		if len(r.Events) == 0 {
+			continue
+		}
+		if isHeld {
+			select {
+			case pauses <- m.watched.last(fewWitnesses):
+			case <-ctx.Done():
+				return ctx.Err()
+			}
+		}
+		lastChangeAt = now
+		for _, e := range r.Events {
+			m.watched.add(e.Kv.ModRevision, e.Kv, e.Type == mvccpb.Event_DELETE)
+		}
+		last := r.Events[len(r.Events)-1].Kv.ModRevision
+		m.cfg.session.received.Store(last)
+		if m.src.isFarBehind(last, r.Header.GetRevision()) {
 			return errFarBehind
 		}
 	}

@@ -3,6 +3,7 @@ package migrate
 import (
 	"context"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -11,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 func TestMayWatchAfter(t *testing.T) {
@@ -51,9 +53,10 @@ func TestWatchFallsBehind(t *testing.T) {
 	require.NoError(t, err)
 	defer s.close()
 	m := &migration{cfg: testConfig(), source: &migrationpb.Source{}, src: &cluster{}, spool: s}
+	m.cfg.Clock = clock.NewManual(time.Unix(1, 0))
 	require.ErrorIs(t, m.fillSpool(t.Context(), repeatingWatch{response: &pb.WatchResponse{
 		Header: &pb.ResponseHeader{Revision: maxWatchedRevisions + 3}, Events: []*mvccpb.Event{{Kv: &mvccpb.KeyValue{ModRevision: 2}}},
-	}}), errFarBehind)
+	}}, nil), errFarBehind)
 	r, _, err := s.take()
 	require.NoError(t, err)
 	require.Len(t, r.GetEvents(), 1)

@@ -308,9 +308,6 @@ type StatusResponse struct {
 	GapEnd int64 `protobuf:"varint,8,opt,name=gap_end,json=gapEnd,proto3" json:"gap_end,omitempty"`
 	// gaps holds the latest gaps, oldest first.
 	Gaps []*Gap `protobuf:"bytes,9,rep,name=gaps,proto3" json:"gaps,omitempty"`
-	// purged_revision is the revision that the cluster's last purge of its own has compacted, or 0. The source may have
-	// compacted less.
-	PurgedRevision int64 `protobuf:"varint,20,opt,name=purged_revision,json=purgedRevision,proto3" json:"purged_revision,omitempty"`
 	// followed_purge is the number of the source's last purge that the cluster has repeated, or 0.
 	FollowedPurge int64  `protobuf:"varint,21,opt,name=followed_purge,json=followedPurge,proto3" json:"followed_purge,omitempty"`
 	Users         *Users `protobuf:"bytes,10,opt,name=users,proto3" json:"users,omitempty"`
@@ -413,13 +410,6 @@ func (x *StatusResponse) GetGaps() []*Gap {
 		return x.Gaps
 	}
 	return nil
-}
-
-func (x *StatusResponse) GetPurgedRevision() int64 {
-	if x != nil {
-		return x.PurgedRevision
-	}
-	return 0
 }
 
 func (x *StatusResponse) GetFollowedPurge() int64 {
@@ -2092,7 +2082,7 @@ const file_gateway_migrationpb_migration_proto_rawDesc = "" +
 	"\fBeginRequest\x124\n" +
 	"\x06source\x18\x01 \x01(\v2\x1c.pebbledash.migration.SourceR\x06source\x12\x12\n" +
 	"\x04base\x18\x02 \x01(\x03R\x04base\"\x0f\n" +
-	"\rStatusRequest\"\x98\x04\n" +
+	"\rStatusRequest\"\xef\x03\n" +
 	"\x0eStatusResponse\x124\n" +
 	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\x12\x0e\n" +
 	"\x02on\x18\x02 \x01(\bR\x02on\x124\n" +
@@ -2102,8 +2092,7 @@ const file_gateway_migrationpb_migration_proto_rawDesc = "" +
 	"\x11finished_revision\x18\x06 \x01(\x03R\x10finishedRevision\x12\x17\n" +
 	"\ano_room\x18\a \x01(\tR\x06noRoom\x12\x17\n" +
 	"\agap_end\x18\b \x01(\x03R\x06gapEnd\x12-\n" +
-	"\x04gaps\x18\t \x03(\v2\x19.pebbledash.migration.GapR\x04gaps\x12'\n" +
-	"\x0fpurged_revision\x18\x14 \x01(\x03R\x0epurgedRevision\x12%\n" +
+	"\x04gaps\x18\t \x03(\v2\x19.pebbledash.migration.GapR\x04gaps\x12%\n" +
 	"\x0efollowed_purge\x18\x15 \x01(\x03R\rfollowedPurge\x121\n" +
 	"\x05users\x18\n" +
 	" \x01(\v2\x1b.pebbledash.migration.UsersR\x05users\x12\x1b\n" +

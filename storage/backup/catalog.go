@@ -25,7 +25,7 @@ func (p Point) Compare(other Point) int {
 
 // String formats the point for use in messages.
 func (p Point) String() string {
-	return fmt.Sprintf("revision %d (%s)", p.Revision, p.Time.UTC().Format(time.RFC3339))
+	return fmt.Sprintf("revision %d (%s)", p.Revision, p.Time.UTC().Format("2006-01-02T15:04:05.999Z07:00"))
 }
 
 // Catalog lists the content of a repository.

@@ -42,6 +42,8 @@ type Config struct {
 	// ClientCertAuth enables identification by certificate. If a client sends no token, the common name of its
 	// certificate is its user name.
 	ClientCertAuth bool
+	// IgnoresCertNames, if set, reports whether ClientCertAuth is suspended.
+	IgnoresCertNames func() bool
 	// BcryptCost is the cost of new password hashes. 0 or a cost out of range means bcrypt's default.
 	BcryptCost int
 	// RequestTimeout limits the write of the secret for tokens, which the first login after a restore makes.

@@ -199,7 +199,7 @@ func IsOwner(ctx context.Context) bool {
 
 // commonName returns the common name of the client's verified certificate, for use as a user name.
 func (a *Authority) commonName(ctx context.Context) (string, bool) {
-	if !a.cfg.ClientCertAuth {
+	if !a.cfg.ClientCertAuth || (a.cfg.IgnoresCertNames != nil && a.cfg.IgnoresCertNames()) {
 		return "", false
 	}
 	p, ok := peer.FromContext(ctx)

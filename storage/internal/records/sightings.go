@@ -34,6 +34,8 @@ const (
 	maxAwaited = 8
 	// saveCheckInterval is the least time between two saves of a sighting.
 	saveCheckInterval = 5 * time.Second
+	// sharedSaveInterval replaces it in a cluster of several members. It must be well below MaxSightingAge.
+	sharedSaveInterval = 200 * time.Millisecond
 	// maxUnsaved is how much seen time a crash may cost a copy whose source is idle.
 	maxUnsaved = time.Minute
 	// behindTimeout is the time without a sighting after which IsBehind reports true.
@@ -230,12 +232,17 @@ func (s *Sightings) Absences(ctx context.Context) (mvcc.Absences, error) {
 func (s *Sightings) Await(ctx context.Context, t time.Time) {
 	for ctx.Err() == nil && s.env.StopCtx().Err() == nil {
 		advanced := s.advanced.Wait()
-		last := s.last()
+		// Only the table tells the other members of a sighting.
+		stored, err := s.stored()
+		if isMigrating, _ := s.isMigrating(); err != nil || !isMigrating {
+			return
+		}
+		last := later(s.last(), stored.Seen)
 		left := last.Add(MaxSightingAge).Sub(s.now())
 		if !last.Before(t) || left <= 0 || left > MaxSightingAge {
 			return
 		}
-		_ = s.env.Await(ctx, advanced, left)
+		_ = s.env.Await(ctx, advanced, min(left, sharedSaveInterval))
 	}
 }
 
@@ -377,7 +384,11 @@ func (s *Sightings) Loop(ctx context.Context) {
 			}
 			continue
 		}
-		s.env.Sleep(ctx, saveCheckInterval)
+		interval := saveCheckInterval
+		if !s.cfg.IsAlone() {
+			interval = sharedSaveInterval
+		}
+		s.env.Sleep(ctx, interval)
 		// After a failure, a crash merely costs more seen time.
 		if s.isSaveDue(ctx) && s.Save(ctx) == nil {
 			saved = last

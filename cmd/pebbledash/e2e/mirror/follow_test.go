@@ -60,7 +60,7 @@ func TestLogsErrorOnce(t *testing.T) {
 	s.put("kept", "1")
 	m := startMirror(s)
 	m.awaitInStep(s)
-	require.NoError(t, s.links[s.members[0]].listener.Close())
+	s.links[s.members[0]].CloseListener()
 	s.cut(false)
 	const problem = "connection refused"
 	m.awaitStatus("the problem", func(st status) bool { return st.State == waiting && strings.Contains(st.Problem, problem) })

@@ -111,7 +111,7 @@ func TestPromotionAndGrowth(t *testing.T) {
 	s.kill(s.members...)
 	_, err = m.try("mirror", "promote", "--yes")
 	require.ErrorContains(t, err, link.url+" accepts connections, as a proxy")
-	require.NoError(t, link.listener.Close())
+	link.CloseListener()
 	_, err = m.try("mirror", "promote")
 	require.ErrorContains(t, err, "--yes")
 	m.run("mirror", "promote", "--dry-run")

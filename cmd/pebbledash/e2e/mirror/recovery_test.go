@@ -2,7 +2,10 @@ package mirror
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -176,4 +179,78 @@ func TestHistoryAwaitsSource(t *testing.T) {
 	}
 	s.cut(false)
 	require.Contains(t, m.run("history", "versions", witnessKey), warning)
+}
+
+// The changes that arrive during a replay wait in the spool. They outlast whatever happens to the source meanwhile.
+func TestKeepsReceivedChanges(t *testing.T) {
+	begin(t)
+	for name, lose := range map[string]func(*source){
+		"silent": func(s *source) { s.cut(true) },
+		"wiped": func(s *source) {
+			s.kill(s.members...)
+			s.replaceData("", s.token)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := startSource(t, sourceConfig{})
+			for i := range 24 {
+				s.put(fmt.Sprint("large/", i), strings.Repeat("v", 1<<20))
+			}
+			m := startMirror(s, "--snapshot-rate=1MiB")
+			m.awaitStatus("the replay", func(st status) bool { return st.Revision > 1 })
+			events := s.sentEvents()
+			// The second put is sent when the first one has left etcd.
+			last := s.put("received", "1")
+			s.put("maybe", "1")
+			await(t, "the events to be sent", func(context.Context) error {
+				if s.sentEvents() < events+2 {
+					return errors.New("they are not")
+				}
+				return nil
+			})
+			before := m.awaitStatus("an answer", func(status) bool { return true })
+			st := m.awaitStatus("the replay to go on", func(st status) bool { return st.Revision > before.Revision })
+			require.Less(t, st.Revision, last, "the replay has ended too early")
+			lose(s)
+			await(t, "the promotion", func(context.Context) error { return errorOf(m.try("mirror", "promote", "--yes", "--source-lost")) })
+			r, err := m.client.Get(t.Context(), "received")
+			require.NoError(t, err)
+			require.Len(t, r.Kvs, 1)
+		})
+	}
+}
+
+// A mistyped --from must not make a running source look dead.
+func TestNoPromotionAfterMistypedSource(t *testing.T) {
+	begin(t)
+	s := startSource(t, sourceConfig{})
+	s.put("kept", "1")
+	m := startMirror(s)
+	m.awaitInStep(s)
+	m.stop()
+	m.args = []string{"--from=" + freeURL(t, "http")}
+	m.start()
+	m.awaitState(waiting)
+	_, err := m.try("mirror", "promote", "--yes")
+	require.ErrorContains(t, err, "still answers at "+s.links[s.members[0]].url)
+}
+
+// A source that was restored before the migration has more revisions than entries in its log.
+func TestResumesFirstCopyOfRestoredSource(t *testing.T) {
+	begin(t)
+	s := startSource(t, sourceConfig{})
+	for i := range 100 {
+		s.put(fmt.Sprint("large/", i), strings.Repeat("v", 100<<10))
+	}
+	file := saveSnapshot(t, s.client)
+	s.kill(s.members...)
+	s.replaceData(file, s.token)
+	m := startMirror(s, "--snapshot-rate=2MiB")
+	m.awaitStatus("a part of the copy", func(st status) bool { return st.Revision > 1 })
+	m.kill()
+	require.NoError(t, os.RemoveAll(filepath.Join(m.dir, "incoming")))
+	m.args = s.fromFlags(s.members...)
+	m.start()
+	m.awaitInStep(s)
 }

@@ -207,3 +207,66 @@ func TestPromotionWithOutdatedUsers(t *testing.T) {
 	require.Contains(t, m.run("mirror", "promote", "--yes", "--source-lost"), "last changes of users or passwords")
 	awaitAccess(t, conn, "root", password)
 }
+
+// A copy keeps the dates that a Pebbledash has given its grants.
+func TestCopiesDatesOfGrants(t *testing.T) {
+	begin(t)
+	s := startSource(t, sourceConfig{isPebbledash: true, hasAuth: true})
+	former := s.put(secretKey, "of the former owner")
+	s.put(secretKey, "new")
+	s.addReader("tenant")
+	m := startMirror(s)
+	m.logIn()
+	m.awaitInStep(s)
+	conn := etcdclient.Connect(t, nil, m.clientURL)[0]
+	awaitAccess(t, conn, "tenant", password)
+	require.ErrorContains(t, readAs(t.Context(), conn, "tenant", password, secretKey, former), "compacted")
+}
+
+// The store that has replaced the source has no say in who reads the copy.
+func TestStoppedMirrorKeepsItsUsers(t *testing.T) {
+	begin(t)
+	s := startSource(t, sourceConfig{hasAuth: true})
+	s.put("kept", "1")
+	m := startMirror(s)
+	m.logIn()
+	m.awaitInStep(s)
+	s.kill(s.members...)
+	s.replaceData("", s.token)
+	m.awaitState(stopped)
+	s.put("other", "1")
+	s.put("other", "2")
+	s.setRootPassword("another")
+	m.stop()
+	m.start()
+	m.awaitMetric("pebbledash_mirror_failures_total", func(n float64) bool { return n > 0 })
+	require.NoError(t, readAs(t.Context(), etcdclient.Connect(t, nil, m.clientURL)[0], "root", password, "kept", 0))
+}
+
+// Without --client-cert-auth, etcd demands a certificate and a password.
+func TestCertificateIsNoLoginUnlessAtSource(t *testing.T) {
+	begin(t)
+	s := startSource(t, sourceConfig{hasTLS: true, hasAuth: true})
+	s.put(secretKey, secretText)
+	s.kill(s.members...)
+	s.members[0].AddArgs("--client-cert-auth=false")
+	s.start(s.members...)
+	require.ErrorIs(t, errorOf(s.client.Get(t.Context(), secretKey)), rpctypes.ErrUserEmpty)
+	m := startMirror(s, "--from-user=root:"+password)
+	awaitAccess(t, m.client.ActiveConnection(), "root", password)
+	require.ErrorIs(t, errorOf(m.client.Get(t.Context(), secretKey)), rpctypes.ErrUserEmpty)
+}
+
+// The keys of a source that demands certificates go to no destination that other machines can read without one.
+func TestMigrationRefusesOpenDestination(t *testing.T) {
+	begin(t)
+	s := startSource(t, sourceConfig{hasTLS: true})
+	// A plain URL is refused by its name, and is not dialed.
+	to := server.Run(t, server.Config{Binary: target.Path, Args: []string{"--advertise-client-urls=http://member.invalid:2379"}})
+	args := append(s.fromFlags(s.members...), "migrate", "--to="+to.Endpoint(), "--work-dir="+t.TempDir())
+	require.Contains(t, checkExits(t, args...), "--allow-open-destination")
+	s.put(secretKey, secretText)
+	server.RunProgram(t, exec.Command(target.Path, append(args, "--allow-open-destination")...), filepath.Join(t.TempDir(), "migrate.log"))
+	c := etcdclient.New(t, clientv3.Config{}, to.Endpoint())
+	await(t, "the keys", func(ctx context.Context) error { return checkSameContents(ctx, s.client, c) })
+}

@@ -312,9 +312,9 @@ func (s *source) heal() {
 }
 
 // connections returns how often the mirror has connected.
-func (s *source) connections() (n int64) {
+func (s *source) connections() (n int) {
 	for _, l := range s.links {
-		n += l.accepted.Load()
+		n += l.NumAccepted()
 	}
 	return n
 }

@@ -108,7 +108,7 @@ func TestFinishReportsLosses(t *testing.T) {
 		"put, then the source dies": {change: put, killSource: true, want: "the source cannot be checked for missed writes", again: "the source cannot be checked for missed writes"},
 		"new role": {
 			change: func(c *clientv3.Client) error { _, err := c.RoleAdd(t.Context(), "late"); return err },
-			want:   "users or roles changed", again: "there is nothing left to mirror",
+			want:   "users or roles changed", again: "there is nothing left to copy",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

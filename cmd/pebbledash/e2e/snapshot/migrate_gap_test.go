@@ -58,7 +58,7 @@ func TestMigrationRefusesRestoredSource(t *testing.T) {
 	defer server.End(t, startAll(t, b.etcd, dir, from)[0])
 	m := newMigration(t, b, from[0].client, to[0].client)
 	_, done := m.start()
-	require.Contains(t, waitForText(t, m.output, "in step", "start over"), `a write to key "a" at source revision 2`)
+	require.Contains(t, waitForText(t, m.output, "in step", "start over"), "jumped from revision 3 to 1002")
 	require.Error(t, <-done)
 }
 

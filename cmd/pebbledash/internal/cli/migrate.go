@@ -27,14 +27,17 @@ const leftoverHint = "delete any files " + snapshotFiles + " in --work-dir, beca
 
 // migrateFlags are the flags of "migrate" and its subcommands.
 type migrateFlags struct {
-	from, to sideFlags
-	workDir  string
-	force    bool
+	from, to   sideFlags
+	workDir    string
+	force      bool
+	allowsOpen bool
 }
 
 func (f *migrateFlags) add(fs *pflag.FlagSet) {
 	f.from.add(fs, "from", "the cluster to migrate")
 	f.to.add(fs, "to", "the Pebbledash to migrate to", "127.0.0.1:2379")
+	fs.BoolVar(&f.allowsOpen, "allow-open-destination", false, "Copy into a cluster that other machines can read without a certificate, "+
+		"although the old one demands one.")
 	fs.StringVar(&f.workDir, "work-dir", ".", "Directory for temporary files: the old cluster's snapshot, and changes "+
 		"that arrive during the copy. An interrupted command can leave a snapshot there ("+snapshotFiles+"). "+
 		"The next run uses or deletes it.")
@@ -42,7 +45,7 @@ func (f *migrateFlags) add(fs *pflag.FlagSet) {
 
 func (f *migrateFlags) config(cmd *cobra.Command) (cfg migrate.Config, show *migrateProgress, err error) {
 	show = &migrateProgress{line: display.NewLiveLine(cmd.ErrOrStderr()), clock: clock.Real{}}
-	cfg = migrate.Config{WorkDir: f.workDir, Clock: clock.Real{}, Report: show.report, OnRetry: show.retrying}
+	cfg = migrate.Config{AllowsOpenDestination: f.allowsOpen, WorkDir: f.workDir, Clock: clock.Real{}, Report: show.report, OnRetry: show.retrying}
 	if cfg.From, err = f.from.endpoint(); err != nil {
 		return cfg, show, err
 	}

@@ -36,7 +36,9 @@ type mirrorFlags struct {
 	from         sideFlags
 	compareEvery time.Duration
 	snapshotRate int64
-	admitsAll    bool
+	// isCertAuthImplied is set if --client-cert-auth is on only by default.
+	isCertAuthImplied bool
+	admitsAll         bool
 	// isOnKubeadm is set if kubeadm's files have stood in for flags.
 	isOnKubeadm bool
 }

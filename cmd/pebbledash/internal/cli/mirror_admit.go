@@ -36,13 +36,17 @@ func (f *mirrorFlags) admission(cfg *options.CompletedConfig, dir migrate.DirInf
 		return a, nil
 	}
 	a.Named = describeRule(cfg)
+	a.FollowsLogins = f.isCertAuthImplied
 	// An older release has promoted the mirror, and kube-apiserver relies on being admitted.
 	if f.admitsAll || (dir.IsPromoted && dir.Admitted == "") {
 		return a, nil
 	}
 	if f.from.certFile == "" {
 		mayBeSources := dir.IsEarlier || dir.Admitted == migrate.AdmittedOwn || dir.Admitted == migrate.AdmittedAll
-		if mayBeSources && !hasClientRule && !dir.IsPromoted {
+		if dir.IsPromoted {
+			mayBeSources = dir.Admitted == migrate.AdmittedOwn
+		}
+		if mayBeSources && !hasClientRule {
 			return a, errors.New("the source might refuse some certificates of " + caFile + "; admit one with --from-cert and --from-key, " +
 				"some with --client-cert-allowed-cn or --client-crl-file, or all with --admit-all-certs")
 		}

@@ -118,6 +118,7 @@ func (f *mirrorFlags) defaultCertificates(dir migrate.DirInfo) error {
 			return err
 		}
 	}
+	f.isCertAuthImplied = !f.all.Changed("client-cert-auth")
 	f.setDefault("client-cert-auth", "true")
 	hasKubeadmFile := func(name string) bool {
 		return f.from.caFile == kubeadmFile("ca.crt") && fileExists(kubeadmFile(name))

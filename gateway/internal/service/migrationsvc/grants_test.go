@@ -35,3 +35,17 @@ func TestMirrorDatesNewGrants(t *testing.T) {
 		require.EqualValues(t, 10, state.ReadableSince("new", []byte("a"), nil))
 	}
 }
+
+// Users that the source lacks are deleted. The secret of tokens stays, unless the source has gone back.
+func TestSurplusUsersAreDeleted(t *testing.T) {
+	meta := []byte(`{"enabled":true,"revision":5}`)
+	existing := map[string][]byte{"meta": meta, "secret": []byte("s"), "user/surplus": []byte(`{"name":"surplus"}`)}
+	state, err := auth.Load(0, existing)
+	require.NoError(t, err)
+	for isRestored, want := range map[bool][]auth.Write{false: {{Key: "user/surplus"}}, true: {{Key: "secret"}, {Key: "user/surplus"}}} {
+		r := &migrationpb.ReplaceUsersRequest{Rows: []*migrationpb.Row{{Key: "meta", Value: meta}}, PasswordsMayDiffer: isRestored}
+		writes, err := userTable{state, existing}.writesFor(r, 2)
+		require.NoError(t, err)
+		require.Equal(t, want, writes)
+	}
+}

@@ -28,6 +28,8 @@ type Mirror interface {
 	// IsIncomplete reports whether the keys are in a state that the source has never had.
 	IsIncomplete() bool
 	IsPromoted() bool
+	// IgnoresCertNames reports whether a certificate's name is no login, because it is none at the source.
+	IgnoresCertNames() bool
 	// UnpurgedCopies describes the copies that a purge does not reach.
 	UnpurgedCopies() []string
 	// Finished tells the Mirror that "migrate finish" has ended the migration.
@@ -118,7 +120,7 @@ func (s *Server) Promote(ctx context.Context, revision int64) error {
 	if _, err := s.Store.Do(ctx, evaluate.RaiseTo(revision), evaluate.TableVersion{}); err != nil {
 		return err
 	}
-	if err := s.adoptUsers(ctx); err != nil {
+	if err := s.AdoptUsers(ctx); err != nil {
 		return err
 	}
 	end := *m.running

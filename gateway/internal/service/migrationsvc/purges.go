@@ -81,13 +81,10 @@ func (s *Server) FollowPurge(ctx context.Context, r *migrationpb.FollowPurgeRequ
 	return &migrationpb.FollowPurgeResponse{}, nil
 }
 
-// describePurges fills in the fields of st that tell of purges.
+// describePurges fills in the last purge that was repeated.
 func (s *Server) describePurges(st *migrationpb.StatusResponse) error {
 	all, err := s.Store.Purges(0)
 	for _, one := range all {
-		if one.Followed == 0 {
-			st.PurgedRevision = max(st.PurgedRevision, one.Revision)
-		}
 		st.FollowedPurge = max(st.FollowedPurge, one.Followed)
 	}
 	return rpcerr.ToGRPC(err)

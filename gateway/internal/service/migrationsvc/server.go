@@ -381,7 +381,7 @@ func (s *Server) Finish(ctx context.Context, r *migrationpb.FinishRequest) (*mig
 		s.OwnMirror.Finished()
 	}
 	// Another process may have called ReplaceUsers just before the end.
-	if err := s.adoptUsers(ctx); err != nil {
+	if err := s.AdoptUsers(ctx); err != nil {
 		return nil, rpcerr.ToGRPC(err)
 	}
 	return &migrationpb.FinishResponse{Header: s.Header(revision)}, nil

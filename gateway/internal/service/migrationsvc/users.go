@@ -90,8 +90,8 @@ func (s *Server) importUsers(ctx context.Context, rows []*migrationpb.Row) error
 	return s.writeUsers(ctx, old, writes, evaluate.TableVersion{})
 }
 
-// adoptUsers makes the copied users and roles this cluster's own.
-func (s *Server) adoptUsers(ctx context.Context) error {
+// AdoptUsers makes the copied users and roles this cluster's own.
+func (s *Server) AdoptUsers(ctx context.Context) error {
 	old, err := s.readUsers(ctx)
 	if err != nil {
 		return err
@@ -136,8 +136,8 @@ func (t userTable) writesFor(r *migrationpb.ReplaceUsersRequest, revision int64)
 	if err == nil && r.Kind == migrationpb.ReplaceUsersRequest_LISTED {
 		rows = t.WithPasswords(source, r.PasswordsMayDiffer)
 	}
-	// etcd has no dates of grants, but the history must be protected. The grants that precede all keys need none.
-	if err == nil && revision > mvcc.FirstRevision {
+	// etcd has no dates of grants, but the history must be protected. The first snapshot's grants keep what dates they have.
+	if err == nil && (revision > mvcc.FirstRevision || len(t.rows) > 0 || r.Kind == migrationpb.ReplaceUsersRequest_LISTED) {
 		rows, err = t.DateGrants(rows, func() (int64, error) { return max(revision, r.SourceRevision), nil })
 	}
 	if err != nil {
