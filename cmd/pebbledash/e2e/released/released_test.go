@@ -64,7 +64,7 @@ func flags(t *testing.T, binary string, command []string) map[string]flag {
 		// Treat the flag types "string" and "strings" as equal, because a list flag also accepts a single value.
 		f := flag{short: m[1], kind: strings.TrimSuffix(m[3], "s")}
 		if d := defaultText.FindStringSubmatch(m[4]); d != nil {
-			f.defaultValue = d[1]
+			f.defaultValue = strings.ReplaceAll(d[1], "[http://", "[") // An endpoint needs no scheme.
 		}
 		found[m[2]] = f
 	}

@@ -66,15 +66,15 @@ func TestRepairWaitsForQuorum(t *testing.T) {
 	stop(t, old[1])
 	server.Damage(t, old[0].DataDir()+"/member/state/MANIFEST-*", 20)
 	damaged := startAsync(t, today, dir, urls, 0)
-	waitForText(t, damaged.LogPath(), "quorum")
+	require.Eventually(t, func() bool {
+		metrics, _ := server.Fetch(t.Context(), nil, urls[0].client+"/metrics")
+		return strings.Contains(metrics, "\npebbledash_member_repair_step 2\n")
+	}, testTimeout, 50*time.Millisecond, "the member does not wait for its repair")
 	for page, want := range map[string]int{"/livez": http.StatusOK, "/readyz": http.StatusServiceUnavailable} {
 		status, body, err := server.Get(t.Context(), nil, urls[0].client+page)
 		require.NoError(t, err)
 		require.Equal(t, want, status, body)
 	}
-	metrics, err := server.Fetch(t.Context(), nil, urls[0].client+"/metrics")
-	require.NoError(t, err)
-	require.Regexp(t, "\npebbledash_member_repair_step [12]\n", metrics)
 
 	startAsync(t, previous, dir, urls, 1)
 	waitForText(t, damaged.LogPath(), "this member is repaired")

@@ -179,7 +179,7 @@ func TestEqualRestoresFormCluster(t *testing.T) {
 	waitForText(t, mended.LogPath(), readyText)
 }
 
-// TestCorruptCheckSeesDifferentRestores restores one of three members from a different backup. The corruption check
+// TestCorruptCheckSeesDifferentRestores restores one of three members from a later backup. The corruption check
 // must raise an alarm for that member, even though its compacted revision differs from that of the others. The
 // recovery steps in docs/operations/emergency.md must then repair the cluster.
 func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
@@ -188,67 +188,59 @@ func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 	r := takeCopies(t, b)
 	older := withBumpRevision(r.backup, 1000)
 	newer := withBumpRevision(r.laterBackup, 1000)
-	for name, commands := range map[string][][]string{
-		"one is behind": {newer, newer, older},
-		"one is ahead":  {older, older, newer},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			urls := newMemberURLs(t, 3)
-			dir := restoreEach(t, urls, commands...)
-			// Member 2 was restored from a different backup. Start it last, so that it does not become the leader.
-			startInOrder := func(args ...string) []*server.Server {
-				members := []*server.Server{startAsync(t, b.pebbledash, dir, urls, 0, args...), startAsync(t, b.pebbledash, dir, urls, 1, args...)}
-				waitForText(t, members[0].LogPath(), readyText)
-				waitForText(t, members[1].LogPath(), readyText)
-				return append(members, startAsync(t, b.pebbledash, dir, urls, 2, args...))
-			}
-			// Old releases let such members form a cluster. A false origin has the same effect.
-			origin, err := os.ReadFile(originFile(dir, 0))
-			require.NoError(t, err)
-			require.NoError(t, os.WriteFile(originFile(dir, 2), origin, 0o600))
-			members := startInOrder()
-			waitForText(t, members[2].LogPath(), readyText)
-			odd, err := client(t, urls[2].client, "").Status(t.Context(), urls[2].client)
-			require.NoError(t, err)
-			restart := func(args ...string) {
-				for _, s := range members {
-					require.NoError(t, s.Kill())
-					require.NoError(t, os.Remove(s.LogPath()))
-				}
-				members = startInOrder(args...)
-			}
-			restart("--corrupt-check-time=200ms")
-			c := client(t, urls[0].client, "")
-			require.Eventually(t, func() bool {
-				list, err := c.AlarmList(t.Context())
-				return err == nil && slices.ContainsFunc(list.Alarms, func(a *pb.AlarmMember) bool {
-					return a.Alarm == pb.AlarmType_CORRUPT && a.MemberID == odd.Header.MemberId
-				})
-			}, testTimeout, 50*time.Millisecond)
-
-			// Restart without --corrupt-check-time, so that no corruption check raises the alarm again after it is
-			// disarmed.
-			restart("--strict-reconfig-check=false")
-			c = client(t, urls[0].client, "")
-			_, err = c.Put(t.Context(), "k", "v")
-			require.ErrorIs(t, err, rpctypes.ErrCorrupt)
-			_, err = c.MemberRemove(t.Context(), odd.Header.MemberId)
-			require.NoError(t, err)
-			_ = members[2].Kill() // A removed member may have exited already.
-			_, err = c.AlarmDisarm(t.Context(), &clientv3.AlarmMember{})
-			require.NoError(t, err)
-			_, err = c.MemberAdd(t.Context(), []string{urls[2].peer})
-			require.NoError(t, err)
-			added := startAsync(t, b.pebbledash, filepath.Join(t.TempDir(), "data"), urls, 2, "--initial-cluster-state=existing")
-			waitForText(t, added.LogPath(), readyText)
-			_, err = c.Put(t.Context(), "k", "v")
-			require.NoError(t, err)
-			want, err := c.Get(t.Context(), "", clientv3.WithPrefix())
-			require.NoError(t, err)
-			got, err := client(t, urls[2].client, "").Get(t.Context(), "", clientv3.WithPrefix())
-			require.NoError(t, err)
-			require.Equal(t, fmt.Sprint(want.Kvs), fmt.Sprint(got.Kvs))
-		})
+	urls := newMemberURLs(t, 3)
+	dir := restoreEach(t, urls, older, older, newer)
+	// Member 2 was restored from a different backup. Start it last, so that it does not become the leader.
+	startInOrder := func(args ...string) []*server.Server {
+		members := []*server.Server{startAsync(t, b.pebbledash, dir, urls, 0, args...), startAsync(t, b.pebbledash, dir, urls, 1, args...)}
+		waitForText(t, members[0].LogPath(), readyText)
+		waitForText(t, members[1].LogPath(), readyText)
+		return append(members, startAsync(t, b.pebbledash, dir, urls, 2, args...))
 	}
+	// Old releases let such members form a cluster. A false origin has the same effect.
+	origin, err := os.ReadFile(originFile(dir, 0))
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(originFile(dir, 2), origin, 0o600))
+	members := startInOrder()
+	waitForText(t, members[2].LogPath(), readyText)
+	odd, err := client(t, urls[2].client, "").Status(t.Context(), urls[2].client)
+	require.NoError(t, err)
+	restart := func(args ...string) {
+		for _, s := range members {
+			require.NoError(t, s.Kill())
+			require.NoError(t, os.Remove(s.LogPath()))
+		}
+		members = startInOrder(args...)
+	}
+	restart("--corrupt-check-time=200ms")
+	c := client(t, urls[0].client, "")
+	require.Eventually(t, func() bool {
+		list, err := c.AlarmList(t.Context())
+		return err == nil && slices.ContainsFunc(list.Alarms, func(a *pb.AlarmMember) bool {
+			return a.Alarm == pb.AlarmType_CORRUPT && a.MemberID == odd.Header.MemberId
+		})
+	}, testTimeout, 50*time.Millisecond)
+
+	// Restart without --corrupt-check-time, so that no corruption check raises the alarm again after it is
+	// disarmed.
+	restart("--strict-reconfig-check=false")
+	c = client(t, urls[0].client, "")
+	_, err = c.Put(t.Context(), "k", "v")
+	require.ErrorIs(t, err, rpctypes.ErrCorrupt)
+	_, err = c.MemberRemove(t.Context(), odd.Header.MemberId)
+	require.NoError(t, err)
+	_ = members[2].Kill() // A removed member may have exited already.
+	_, err = c.AlarmDisarm(t.Context(), &clientv3.AlarmMember{})
+	require.NoError(t, err)
+	_, err = c.MemberAdd(t.Context(), []string{urls[2].peer})
+	require.NoError(t, err)
+	added := startAsync(t, b.pebbledash, filepath.Join(t.TempDir(), "data"), urls, 2, "--initial-cluster-state=existing")
+	waitForText(t, added.LogPath(), readyText)
+	_, err = c.Put(t.Context(), "k", "v")
+	require.NoError(t, err)
+	want, err := c.Get(t.Context(), "", clientv3.WithPrefix())
+	require.NoError(t, err)
+	got, err := client(t, urls[2].client, "").Get(t.Context(), "", clientv3.WithPrefix())
+	require.NoError(t, err)
+	require.Equal(t, fmt.Sprint(want.Kvs), fmt.Sprint(got.Kvs))
 }

@@ -220,7 +220,7 @@ func testRollingUpgrade(t *testing.T, today, old string) {
 }
 
 // TestReleasedCommands runs the previous release's backup and migrate commands against a current member, and the
-// current commands against a member of that release.
+// current commands against a member of that release. A migration's destination is always current.
 func TestReleasedCommands(t *testing.T) {
 	today := server.PebbledashOnly(t).Path
 	old := server.PreviousRelease(t)
@@ -229,7 +229,7 @@ func TestReleasedCommands(t *testing.T) {
 			from := newMemberURLs(t, 1)
 			to := newMemberURLs(t, 1)
 			startNew(t, c.member, from)
-			startNew(t, c.member, to)
+			startNew(t, today, to)
 			source := client(t, from[0].client, "")
 			fillKeys(t, source)
 			addUsers(t, source)
