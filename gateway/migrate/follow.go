@@ -60,6 +60,13 @@ func (m *migration) follow(ctx context.Context, until int64) error {
 
 // storeRest stores the changes that have arrived before err, because the source may be gone for good. It returns err.
 func (m *migration) storeRest(err error) error {
+	// A broken connection also ends the watch, which then releases the changes that wait for a check.
+	if status.Code(err) == codes.Unavailable && m.spool.hasHolds() {
+		select {
+		case <-m.watchEnded:
+		case <-m.cfg.Clock.After(answerTimeout):
+		}
+	}
 	_ = m.copyWatched() // err is the cause of any further error.
 	return err
 }

@@ -72,6 +72,8 @@ type migration struct {
 	users   userCopier
 	// witnesses has the last changes that were sent to the destination, and watched the last ones that were received.
 	witnesses, watched witnesses
+	// watchEnded is closed after the spool has been told of the watch's end.
+	watchEnded <-chan struct{}
 	// begun is closed when the destination is complete, and only the watch's changes remain.
 	begun chan struct{}
 	// sourceProcess is the source's migrationpb.StatusResponse.ProcessId, or 0.

@@ -109,6 +109,12 @@ func (s *spool) hasEndedWith(err error) bool {
 	return errors.Is(err, s.err)
 }
 
+func (s *spool) hasHolds() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.holds) > 0
+}
+
 // release ends the oldest hold.
 func (s *spool) release() {
 	defer s.notify()

@@ -64,6 +64,7 @@ func (m *migration) watchFrom(ctx context.Context, revision int64) error {
 		return err
 	}
 	m.watch = w
+	m.watchEnded = ctx.Done()
 	pauses := make(chan []witness, maxPauses)
 	m.workers.Go(func() {
 		defer cancel()

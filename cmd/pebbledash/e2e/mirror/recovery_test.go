@@ -198,6 +198,7 @@ func TestKeepsReceivedChanges(t *testing.T) {
 				s.put(fmt.Sprint("large/", i), strings.Repeat("v", 1<<20))
 			}
 			m := startMirror(s, "--snapshot-rate=1MiB")
+			// The watch has been silent for seconds by then, so its first changes wait for a check.
 			m.awaitStatus("the replay", func(st status) bool { return st.Revision > 1 })
 			events := s.sentEvents()
 			// The second put is sent when the first one has left etcd.
