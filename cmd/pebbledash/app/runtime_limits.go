@@ -106,10 +106,10 @@ const (
 	maxCacheMiB    = 4096
 	minMemTableMiB = 4
 	maxMemTableMiB = 32
-	// numMemTables is the number of Pebble memtables to reserve memory for: two for the state, and four for the raft
-	// log. (Older data directories keep the raft log in Pebble.) Further memtables take their memory from the block
-	// cache.
-	numMemTables = 6
+	// numMemTables is the number of Pebble memtables to reserve memory for. In a burst, further memtables take their memory
+	// from the block cache. They take up to minBurstBytes even if the cache is smaller.
+	numMemTables  = 2
+	minBurstBytes = 32 << 20
 	// 1/spareShare of the memory limit is reserved for stacks, code and kernel memory.
 	spareShare = 10
 	// Go's limit is soft: a burst of requests takes the heap beyond it. 1/overshootShare of the memory limit is reserved
@@ -184,7 +184,7 @@ func fitMemory(c *options.CompletedConfig, limit uint64) (heap int64) {
 	floor := heap / minHeapShare
 	heap -= heap/spareShare + min(heap/overshootShare, maxOvershootBytes)
 	if engine.OutsideHeap {
-		heap -= c.CacheBytes + numMemTables*int64(c.MemTableBytes)
+		heap -= max(c.CacheBytes, minBurstBytes) + numMemTables*int64(c.MemTableBytes)
 	}
 	return max(heap, floor)
 }

@@ -54,10 +54,11 @@ func TestFitMemory(t *testing.T) {
 		args                              []string
 		cache, memTable, watchCache, heap int64
 	}{
-		{"much", 10000 * mib, nil, 1250, 32, 1250, 8904 - outside(1250+6*32)},
-		{"little", 320 * mib, nil, 40, 4, 40, 248 - outside(40+6*4)},
-		{"hardly any", 40 * mib, nil, 8, 4, 8, max(10, 31-outside(8+6*4))},
-		{"flags stay", 640 * mib, []string{"--block-cache-mib=200", "--memtable-mib=32", "--watch-cache-max-mib=256"}, 200, 32, 256, max(160, 496-outside(200+6*32))},
+		{"much", 10000 * mib, nil, 1250, 32, 1250, 8904 - outside(1250+2*32)},
+		{"little", 320 * mib, nil, 40, 4, 40, 248 - outside(40+2*4)},
+		{"a cache that is smaller than a burst", 160 * mib, nil, 20, 4, 20, 124 - outside(32+2*4)},
+		{"hardly any", 40 * mib, nil, 8, 4, 8, max(10, 31-outside(32+2*4))},
+		{"flags stay", 640 * mib, []string{"--block-cache-mib=200", "--memtable-mib=32", "--watch-cache-max-mib=256"}, 200, 32, 256, max(160, 496-outside(200+2*32))},
 		{"no limit", 1 << 63, nil, 4096, 32, 4096, 0},
 	} {
 		t.Run(c.name, func(t *testing.T) {
