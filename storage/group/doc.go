@@ -62,7 +62,7 @@
 //	log_restart.go    the log's reset after a snapshot, and the snapshot metadata that it offers raft
 //	logwriter.go      the writer that syncs the logs of all groups together
 //	gather.go         its pause and last call before a slow sync
-//	rowlogs.go        raft logs in Pebble, for older data directories
+//	rowlogs.go        reads the raft logs of older data directories, in Pebble
 //	bootstrap.go      the initial state and log of a new replica
 //	snapshot.go       offering, receiving and restoring snapshots; the fallback for an unreadable log
 //

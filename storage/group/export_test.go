@@ -56,7 +56,8 @@ type ManualGroup struct {
 
 // OpenManual is like Open, but the test drives the group step by step and does not call Start. The group calls
 // duringEval in the middle of evaluations.
-func OpenManual(cfg Config, duringEval func()) (*ManualGroup, error) {
+func OpenManual(cfg Config, duringEval, beforeSplit func()) (*ManualGroup, error) {
+	cfg.beforeSplit = beforeSplit
 	g, err := Open(cfg)
 	if err != nil {
 		return nil, err

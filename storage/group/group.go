@@ -144,8 +144,8 @@ type Config struct {
 	ApplySeconds prometheus.Observer
 	// Traced is set if the contexts of requests may carry a tracing.Request.
 	Traced bool
-	// Formats, if set, returns the current format level. The default level is NewestFormats.
-	Formats func() Formats
+	// beforeSplit is set by the simulation. It runs before an entry is split into pieces.
+	beforeSplit func()
 	// Behind, if set, reports whether this member lags in another group. While the member lags, this replica delays
 	// campaigning.
 	Behind func() bool
@@ -252,9 +252,6 @@ type Status struct {
 
 // Open opens the replica. Nothing runs before Start.
 func Open(cfg Config) (*Group, error) {
-	if cfg.Formats == nil {
-		cfg.Formats = func() Formats { return NewestFormats }
-	}
 	cfg.PieceBytes = cmp.Or(cfg.PieceBytes, defaultPieceBytes)
 	cfg.MaxInflightBytes = cmp.Or(cfg.MaxInflightBytes, maxInflightBytes)
 	g := &Group{

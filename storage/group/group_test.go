@@ -121,7 +121,7 @@ func TestReplaySkipsAppliedEntries(t *testing.T) {
 // batches by their uncompressed size, and respond to raft only once, after the last batch.
 func TestLargeMessage(t *testing.T) {
 	r := makeReplica(t, engine.NewMem(), engine.NewMem(), 1, []uint64{1}, nil)
-	r.cfg.Formats = func() Formats { return FirstFormats } // At this format level, entries are never cut into pieces.
+	r.cfg.PieceBytes = maxBatchBytes // No entry is cut into pieces.
 	r.Start()
 	<-r.Ready()
 	for i := range 5 {

@@ -20,7 +20,7 @@ const tailBytes = 4 << 20
 // sizeStep is the sampling interval of Log.sizes. A sample is added whenever the log has grown by this many bytes.
 const sizeStep = 1 << 20
 
-// Logs is the disk storage for all raft logs of a member. It is implemented by [raftlog.Files] and [RowLogs]. Its
+// Logs is the disk storage for all raft logs of a member. A member runs on [raftlog.Files]. Its
 // methods may be called concurrently.
 type Logs interface {
 	// Load calls fn for each entry of a group's log, in order. It also reports whether the log was ever written.

@@ -2,7 +2,6 @@ package group
 
 import (
 	"bytes"
-	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
 	"path/filepath"
@@ -44,32 +43,16 @@ type logs struct {
 	store  closingLogs
 	writer *LogWriter
 	log    *Log
-	// db is the database of the store if the store uses RowLogs. Otherwise it is nil.
-	db *engine.DB
 }
 
 func openLogs(t *testing.T, fs *engine.MemFS) *logs {
 	t.Helper()
 	l := &logs{fs: fs, store: openLogFiles(t, fs, func(err error) { t.Error(err) })}
-	l.open(t)
-	return l
-}
-
-// openRows is like openLogs, but uses RowLogs.
-func openRows(t *testing.T, fs *engine.MemFS) *logs {
-	t.Helper()
-	l := &logs{fs: fs, db: openDB(t, fs, "log", func(err error) { t.Error(err) })}
-	l.store = closingRows{NewRowLogs(l.db), l.db}
-	l.open(t)
-	return l
-}
-
-func (l *logs) open(t *testing.T) {
-	t.Helper()
 	l.writer = idleWriter(l.store)
 	var err error
 	l.log, err = OpenLog(l.store, mvcc.CoreGroup)
 	require.NoError(t, err)
+	return l
 }
 
 func (l *logs) close(t *testing.T) {
@@ -89,16 +72,7 @@ func (l *logs) write(ms ...*raftpb.Message) {
 func (l *logs) reopen(t *testing.T) *logs {
 	t.Helper()
 	l.close(t)
-	return l.openOn(t, l.fs)
-}
-
-// openOn opens logs on the file system fs. They are of the same kind as l.
-func (l *logs) openOn(t *testing.T, fs *engine.MemFS) *logs {
-	t.Helper()
-	if l.db != nil {
-		return openRows(t, fs)
-	}
-	return openLogs(t, fs)
+	return openLogs(t, l.fs)
 }
 
 // render reads a log through the raft.Storage interface, and formats it as text.
@@ -177,23 +151,7 @@ func TestLogOverwritten(t *testing.T) {
 }
 
 func TestLogTruncated(t *testing.T) {
-	testLogTruncated(t, openLogs(t, engine.NewMem()))
-}
-
-func TestRowsTruncated(t *testing.T) {
-	l := openRows(t, engine.NewMem())
-	testLogTruncated(t, l)
-	l = l.openOn(t, l.fs)
-	// No rows of truncated entries remain.
-	it, err := l.db.NewIter(&engine.IterOptions{LowerBound: entryKey(nil, mvcc.CoreGroup, 0), UpperBound: entryKey(nil, mvcc.CoreGroup, 6)})
-	require.NoError(t, err)
-	require.False(t, it.First())
-	require.NoError(t, it.Close())
-	l.close(t)
-}
-
-func testLogTruncated(t *testing.T, l *logs) {
-	t.Helper()
+	l := openLogs(t, engine.NewMem())
 	require.NoError(t, l.log.Bootstrap(1, 1))
 	l.write(appendMessage(2, 1, 1, logEntry(2, 2, 0), logEntry(3, 2, 0), logEntry(4, 3, 0), logEntry(5, 3, 0)))
 	require.NoError(t, l.log.Truncate(1))
@@ -239,72 +197,6 @@ func TestLogStartChecksAppliedIndex(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 3, hard.GetCommit(), "applied entries count as committed")
 	require.Equal(t, conf, gotConf)
-	l.close(t)
-}
-
-// TestDamagedLog opens logs with various kinds of corruption.
-func TestDamagedLog(t *testing.T) {
-	for _, c := range []struct {
-		name, want string
-		damage     func(*testing.T, *logs)
-	}{
-		{"an entry is missing", "group: the log is damaged: entry 4 follows entry 2", func(t *testing.T, l *logs) {
-			t.Helper()
-			require.NoError(t, l.db.Delete(entryKey(nil, mvcc.CoreGroup, 3), engine.Sync))
-		}},
-		{"the first entry is missing", "the log is damaged: entry 3 follows entry 1", func(t *testing.T, l *logs) {
-			t.Helper()
-			require.NoError(t, l.db.Delete(entryKey(nil, mvcc.CoreGroup, 2), engine.Sync))
-		}},
-		{"an entry is cut short", "cannot decode the entry at database key 000165", func(t *testing.T, l *logs) {
-			t.Helper()
-			require.NoError(t, l.db.Set(entryKey(nil, mvcc.CoreGroup, 3), []byte{2}, engine.Sync))
-		}},
-		{"an entry is empty", "cannot decode the entry at database key 000165", func(t *testing.T, l *logs) {
-			t.Helper()
-			require.NoError(t, l.db.Set(entryKey(nil, mvcc.CoreGroup, 3), nil, engine.Sync))
-		}},
-		{"a term goes back", "group: the log is damaged: entry 4 has term 1, but the previous entry has term 2", func(t *testing.T, l *logs) {
-			t.Helper()
-			require.NoError(t, l.db.Set(entryKey(nil, mvcc.CoreGroup, 4), []byte{1, 0}, engine.Sync))
-		}},
-		{"a key is cut short", "cannot decode the entry at database key 000165", func(t *testing.T, l *logs) {
-			t.Helper()
-			require.NoError(t, l.db.Set([]byte{0, 1, 'e', 9, 0}, []byte{2, 0}, engine.Sync))
-		}},
-		{"the truncated index", "group: the stored start position of the raft log is damaged: 05", func(t *testing.T, l *logs) {
-			t.Helper()
-			require.NoError(t, l.db.Set(logKey(mvcc.CoreGroup, tableTruncated), []byte{5}, engine.Sync))
-		}},
-		{"the hard state", "group: cannot decode the stored raft HardState", func(t *testing.T, l *logs) {
-			t.Helper()
-			require.NoError(t, l.db.Set(logKey(mvcc.CoreGroup, tableHardState), []byte{0xff}, engine.Sync))
-		}},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			l := openRows(t, engine.NewMem())
-			require.NoError(t, l.log.Bootstrap(1, 1))
-			l.write(appendMessage(2, 1, 1, logEntry(2, 2, 0), logEntry(3, 2, 0), logEntry(4, 2, 0)))
-			c.damage(t, l)
-			_, err := OpenLog(l.store, mvcc.CoreGroup)
-			require.ErrorContains(t, err, c.want)
-			l.close(t)
-		})
-	}
-}
-
-// TestLogDamagedWhileOpen removes entries from a log after it was opened.
-func TestLogDamagedWhileOpen(t *testing.T) {
-	l := openRows(t, engine.NewMem())
-	require.NoError(t, l.log.Bootstrap(1, 1))
-	l.write(appendMessage(2, 1, 1, logEntry(2, 2, 0), logEntry(3, 2, 0), logEntry(4, 2, 0)))
-	l = l.reopen(t)
-	require.NoError(t, l.db.Delete(entryKey(nil, mvcc.CoreGroup, 3), engine.Sync))
-	_, err := l.log.Entries(2, 5, 1<<62)
-	require.ErrorContains(t, err, "group: cannot read the raft log: the log is damaged: found entry 4 instead of 3")
-	require.NoError(t, l.db.Delete(entryKey(nil, mvcc.CoreGroup, 4), engine.Sync))
-	_, err = l.log.Entries(2, 5, 1<<62)
-	require.ErrorContains(t, err, "group: cannot read the raft log: the log is damaged: entry 3 is missing")
 	l.close(t)
 }
 
@@ -390,11 +282,7 @@ func TestWritesShareASync(t *testing.T) {
 func TestLogAtRandom(t *testing.T) {
 	for seed := range uint64(12) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
-			open := openLogs
-			if seed%3 == 0 {
-				open = openRows
-			}
-			h := newLogHistory(t, seed, open(t, engine.NewCrashableMem()))
+			h := newLogHistory(t, seed, openLogs(t, engine.NewCrashableMem()))
 			for range 80 {
 				h.step()
 				h.compare()
@@ -446,7 +334,7 @@ func (h *logHistory) step() {
 		// A truncation is not synced, and may be lost.
 		h.fs = h.fs.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 25 * h.rng.IntN(5), RNG: h.rng})
 		h.close(h.t)
-		h.logs = h.openOn(h.t, h.fs)
+		h.logs = openLogs(h.t, h.fs)
 		h.checkAfterReopen()
 	case n < 18:
 		h.logs = h.reopen(h.t)
@@ -600,28 +488,6 @@ func TestUnappliedEntriesAreEvicted(t *testing.T) {
 	l.close(t)
 }
 
-func TestLogRowEncodingIsStable(t *testing.T) {
-	// The rows that this test expects are part of the file format, and should not be changed.
-	l := openRows(t, engine.NewMem())
-	require.NoError(t, l.log.Bootstrap(7, 3))
-	l.write(appendMessage(4, 2, 7, &raftpb.Entry{
-		Index: proto.Uint64(8), Term: proto.Uint64(300), Type: raftpb.EntryConfChangeV2.Enum(), Data: []byte("data"),
-	}))
-	get := func(key []byte) []byte {
-		value, closer, err := l.db.Get(key)
-		require.NoError(t, err)
-		defer func() { require.NoError(t, closer.Close()) }()
-		return bytes.Clone(value)
-	}
-	truncated := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, 7), 3)
-	require.Equal(t, truncated, get([]byte{0, 1, 't', 0}))
-	require.Equal(t, []byte("\xac\x02\x02data"), get([]byte{0, 1, 'e', 0, 0, 0, 0, 0, 0, 0, 8, 0}))
-	hard := &raftpb.HardState{}
-	require.NoError(t, proto.Unmarshal(get([]byte{0, 1, 'h', 0}), hard))
-	require.Equal(t, "4 2 7", fmt.Sprint(hard.GetTerm(), hard.GetVote(), hard.GetCommit()))
-	l.close(t)
-}
-
 // readHookLogs wraps closingLogs. It runs a callback at the start of each Read.
 type readHookLogs struct {
 	closingLogs
@@ -679,22 +545,20 @@ func TestConfChangesCountAsCommittedAfterRestart(t *testing.T) {
 		e.Type = raftpb.EntryConfChange.Enum()
 		return e
 	}
-	for _, open := range []func(*testing.T, *engine.MemFS) *logs{openLogs, openRows} {
-		l := open(t, engine.NewMem())
-		require.NoError(t, l.log.Bootstrap(1, 1))
-		l.write(appendMessage(1, 0, 1, logEntry(2, 1, 0), change(3), logEntry(4, 1, 0)))
-		commit := func() uint64 {
-			l = l.reopen(t)
-			require.NoError(t, l.log.start(1, &raftpb.ConfState{}))
-			hard, _, err := l.log.InitialState()
-			require.NoError(t, err)
-			return hard.GetCommit()
-		}
-		require.EqualValues(t, 1, commit())
-		l.write(&raftpb.Message{Entries: []*raftpb.Entry{change(5), logEntry(6, 1, 0)}})
-		require.EqualValues(t, 3, commit())
-		l.write(&raftpb.Message{Entries: []*raftpb.Entry{change(7)}})
-		require.EqualValues(t, 5, commit())
-		l.close(t)
+	l := openLogs(t, engine.NewMem())
+	require.NoError(t, l.log.Bootstrap(1, 1))
+	l.write(appendMessage(1, 0, 1, logEntry(2, 1, 0), change(3), logEntry(4, 1, 0)))
+	commit := func() uint64 {
+		l = l.reopen(t)
+		require.NoError(t, l.log.start(1, &raftpb.ConfState{}))
+		hard, _, err := l.log.InitialState()
+		require.NoError(t, err)
+		return hard.GetCommit()
 	}
+	require.EqualValues(t, 1, commit())
+	l.write(&raftpb.Message{Entries: []*raftpb.Entry{change(5), logEntry(6, 1, 0)}})
+	require.EqualValues(t, 3, commit())
+	l.write(&raftpb.Message{Entries: []*raftpb.Entry{change(7)}})
+	require.EqualValues(t, 5, commit())
+	l.close(t)
 }

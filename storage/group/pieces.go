@@ -25,29 +25,14 @@ const (
 	// maxChangeBytes limits the size of one request's changes. Several copies of the changes stay in memory until they
 	// are applied.
 	maxChangeBytes = 1 << 30
-	// maxUnsplitBytes limits the size of one request's changes while the format level is too low for splitting entries.
-	// The whole entry must then fit in one network message.
-	maxUnsplitBytes = 48 << 20
 )
 
-var (
-	// ErrTooLarge means that a request's changes exceed maxChangeBytes. The request had no effect.
-	ErrTooLarge = errors.New("group: the request changes more than 1 GiB of data, which is the limit")
-	// ErrTooLargeUntilUpgrade means that a request's changes exceed maxUnsplitBytes. The request had no effect.
-	ErrTooLargeUntilUpgrade = errors.New("group: the request is too large: until all members are upgraded, " +
-		"a request can change at most 48 MiB of data")
-)
+// ErrTooLarge means that a request's changes exceed maxChangeBytes. The request had no effect.
+var ErrTooLarge = errors.New("group: the request changes more than 1 GiB of data, which is the limit")
 
 // Limits returns the limits that apply to one request at the given format level.
 func Limits(formats Formats) evaluate.Limits {
-	switch {
-	case formats >= BulkFormats:
-		return evaluate.Limits{Bytes: maxChangeBytes, TooLarge: ErrTooLarge, MaxListedKeys: maxListedKeys, MarksImports: formats >= HeadFormats}
-	case formats >= PieceFormats:
-		return evaluate.Limits{Bytes: maxChangeBytes, TooLarge: ErrTooLarge}
-	default:
-		return evaluate.Limits{Bytes: maxUnsplitBytes, TooLarge: ErrTooLargeUntilUpgrade}
-	}
+	return evaluate.Limits{Bytes: maxChangeBytes, TooLarge: ErrTooLarge, MaxListedKeys: maxListedKeys, MarksImports: formats >= HeadFormats}
 }
 
 // maxListedKeys is the maximum number of keys that a request deletes one by one. Deleting this many keys takes tens of
@@ -56,11 +41,14 @@ const maxListedKeys = 2048
 
 // needsSplit reports whether an entry of the given size must be split into pieces.
 func (g *Group) needsSplit(bytes int) bool {
-	return bytes > splitThresholdPieces*g.cfg.PieceBytes && g.cfg.Formats() >= PieceFormats
+	return bytes > splitThresholdPieces*g.cfg.PieceBytes
 }
 
 // split divides an entry into pieces. It proposes all pieces except the last, which it returns.
 func (g *Group) split(e inflightEntry) inflightEntry {
+	if g.cfg.beforeSplit != nil {
+		g.cfg.beforeSplit()
+	}
 	g.cfg.Logger.Info("splitting a large request into several raft entries", "bytes", len(e.data), "pieces", 1+(len(e.data)-1)/g.cfg.PieceBytes)
 	rest := e.data
 	g.splitProposals = e.waiting

@@ -1,7 +1,6 @@
 package group
 
 import (
-	"fmt"
 	"math/rand/v2"
 	"runtime"
 	"sync/atomic"
@@ -105,29 +104,6 @@ func keysOf(t *testing.T, s *mvcc.Store) (keys []string) {
 	}
 	require.NoError(t, sc.Err())
 	return keys
-}
-
-// TestTooLarge checks that an oversized request succeeds if all members support pieces. Otherwise the request
-// must be refused, and must change nothing.
-func TestTooLarge(t *testing.T) {
-	for formats, want := range map[Formats]error{FirstFormats: ErrTooLargeUntilUpgrade, PieceFormats: nil} {
-		r := makeReplica(t, engine.NewMem(), engine.NewMem(), 1, []uint64{1}, nil)
-		r.cfg.Formats = func() Formats { return formats }
-		r.Start()
-		<-r.Ready()
-		txn := &evaluate.Txn{}
-		for i := range 2 {
-			txn.Success = append(txn.Success, &evaluate.Put{Key: fmt.Append(nil, i), Value: make([]byte, maxUnsplitBytes/2)})
-		}
-		before := r.store.Revision()
-		_, err := r.Do(t.Context(), txn)
-		require.ErrorIs(t, err, want)
-		if want != nil {
-			require.Equal(t, before, r.store.Revision())
-			require.Equal(t, before+1, r.do(t, put("k", 1)).Revision)
-		}
-		r.stop(t)
-	}
 }
 
 // TestYieldToRaft checks that a leader exchanges raft messages while its loop is busy.

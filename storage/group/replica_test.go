@@ -31,14 +31,6 @@ type closingLogs interface {
 	Close() error
 }
 
-// closingRows is a RowLogs whose Close method closes the underlying database.
-type closingRows struct {
-	RowLogs
-	db *engine.DB
-}
-
-func (r closingRows) Close() error { return r.db.Close() }
-
 func openLogFiles(tb testing.TB, fs engine.FS, fatal func(error)) *raftlog.Files {
 	tb.Helper()
 	require.NoError(tb, fs.MkdirAll("log", 0o700))
@@ -264,7 +256,7 @@ func makeReplica(
 	cfg.Transport = transport
 	cfg.Observer = c
 	cfg.Fatal = func(err error) { r.fatal <- err }
-	cfg.Evaluation.Limits = func() evaluate.Limits { return Limits(r.cfg.Formats()) }
+	cfg.Evaluation.Limits = func() evaluate.Limits { return Limits(NewestFormats) }
 	r.store = cfg.Store
 	r.log = cfg.Log
 	r.line = cfg.Line

@@ -24,8 +24,7 @@ const (
 	tableTruncated = 't'
 )
 
-// RowLogs stores raft logs in their old format, as rows in Pebble. An upgraded cluster uses this format until all
-// members support [LogFileFormats].
+// RowLogs reads the raft logs of a directory from before [LogFileFormats], which are rows in Pebble.
 type RowLogs struct{ db *engine.DB }
 
 // NewRowLogs returns the logs stored in db.
@@ -129,76 +128,10 @@ func (r RowLogs) Read(g mvcc.GroupID, lo, hi uint64, fn func(*raftpb.Entry) bool
 	return err
 }
 
-// PinnedBytes implements Logs. It returns 0, because each entry is a separate Pebble row. Keeping one entry never
-// prevents the deletion of others.
-func (r RowLogs) PinnedBytes(mvcc.GroupID, uint64) int64 { return 0 }
+// PinnedBytes implements Logs.
+func (RowLogs) PinnedBytes(mvcc.GroupID, uint64) int64 { return 0 }
 
-// Write implements Logs.
-func (r RowLogs) Write(changes []raftlog.Change, sync bool) error {
-	batch := r.db.NewBatch()
-	defer func() { _ = batch.Close() }()
-	for i := range changes {
-		if err := encodeRows(batch, &changes[i]); err != nil {
-			return err
-		}
-	}
-	if sync {
-		return batch.Commit(engine.Sync)
-	}
-	return batch.Commit(engine.NoSync)
-}
-
-func encodeRows(batch *engine.Batch, c *raftlog.Change) error {
-	if c.HardState != nil {
-		if err := batch.Set(logKey(c.Group, tableHardState), c.HardState, nil); err != nil {
-			return err
-		}
-	}
-	before := c.PrevLastIndex
-	if c.Restart != nil {
-		if err := dropRows(batch, c.Group, ^uint64(0), c.Restart); err != nil {
-			return err
-		}
-		before = c.Restart.Index
-	}
-	if c.Truncate != nil {
-		if err := dropRows(batch, c.Group, c.Truncate.Index, c.Truncate); err != nil {
-			return err
-		}
-	}
-	if len(c.Entries) == 0 {
-		return nil
-	}
-	// If the new entries overwrite the log's tail and leave the log shorter, delete the leftover old entries.
-	if last := c.Entries[len(c.Entries)-1].GetIndex(); last < before {
-		if err := batch.DeleteRange(entryKey(nil, c.Group, last+1), entryKey(nil, c.Group, before+1), nil); err != nil {
-			return err
-		}
-	}
-	var key, row []byte
-	for _, e := range c.Entries {
-		key = entryKey(key[:0], c.Group, e.GetIndex())
-		row = binary.AppendUvarint(row[:0], e.GetTerm())
-		row = binary.AppendUvarint(row, uint64(e.GetType()))
-		op := batch.SetDeferred(len(key), len(row)+len(e.GetData()))
-		copy(op.Key, key)
-		copy(op.Value[copy(op.Value, row):], e.GetData())
-		if err := op.Finish(); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// dropRows deletes the entries of g's log up to index upTo, and records that the log begins after p.
-func dropRows(batch *engine.Batch, g mvcc.GroupID, upTo uint64, p *raftlog.Position) error {
-	upper := logKey(g, tableEntry+1)
-	if upTo != ^uint64(0) {
-		upper = entryKey(nil, g, upTo+1)
-	}
-	row := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, p.Index), p.Term)
-	return errors.Join(
-		batch.DeleteRange(entryKey(nil, g, 0), upper, nil),
-		batch.Set(logKey(g, tableTruncated), row, nil),
-	)
+// Write implements Logs. It always fails.
+func (RowLogs) Write([]raftlog.Change, bool) error {
+	return errors.New("group: a raft log in Pebble can only be read")
 }

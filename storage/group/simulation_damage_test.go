@@ -20,9 +20,8 @@ func (c *cluster) canDamage() bool {
 	if m == nil || len(c.members) >= maxMembers-2 {
 		return false
 	}
-	_, hasFiles := m.logs.(*raftlog.Files)
 	voters := m.core().Replicas().Voters
-	return hasFiles && len(voters) >= 3 && !slices.ContainsFunc(voters, func(id uint64) bool { return !c.members[id-1].up })
+	return len(voters) >= 3 && !slices.ContainsFunc(voters, func(id uint64) bool { return !c.members[id-1].up })
 }
 
 // damage harms a voter's files at the worst time: a bare quorum has committed entries, and the rest of that quorum is
@@ -78,8 +77,8 @@ type files struct {
 func (m *member) copyFiles() files {
 	all := engine.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rand.New(rand.NewPCG(0, 0))}
 	f := files{log: m.logFS.CrashClone(all), state: m.stateFS.CrashClone(all)}
-	if logs, ok := m.logs.(*raftlog.Files); ok {
-		f.mark = logs.Mark()
+	if m.logs != nil {
+		f.mark = m.logs.Mark()
 	}
 	return f
 }
@@ -148,7 +147,7 @@ func (m *member) mayVote(seen raftlog.Mark) bool {
 	if err != nil {
 		return false
 	}
-	state := m.c.openDB(f.state, "state")
+	state := m.c.openState(f.state)
 	defer func() {
 		must(logs.Close())
 		must(state.Close())

@@ -597,9 +597,6 @@ func (c *cluster) heal() {
 	for _, m := range c.members {
 		if m.up {
 			must(m.state.Flush())
-			if rows, ok := m.logs.(rowStore); ok {
-				must(rows.db.Flush())
-			}
 		}
 	}
 	c.tally.LongestHeal = max(c.tally.LongestHeal, c.tally.Ticks-before)

@@ -2,8 +2,6 @@ package group_test
 
 import (
 	"slices"
-
-	"github.com/pebbledash/pebbledash/storage/group"
 )
 
 // In production, loops, appliers and callers run concurrently, and messages arrive at any time. To imitate this, the
@@ -62,11 +60,10 @@ func (c *cluster) maybeInterleave(m *member, g int) {
 // beforePieces runs just before m proposes a large entry in pieces. If m has lost the leadership without noticing,
 // beforePieces lets the new leader's delayed messages through. The new leader's entries may then overwrite m's first
 // pieces while m is proposing the rest.
-func (c *cluster) beforePieces(m *member, g int) group.Formats {
+func (c *cluster) beforePieces(m *member, g int) {
 	if m == c.deposed && c.delayToDeposed && slices.ContainsFunc(c.members, func(o *member) bool { return o.up && o.supersedes(m, g) }) {
 		c.releaseDelayedMessages()
 	}
-	return group.NewestFormats
 }
 
 // supersedes reports whether m leads group g in a newer term, while oldLeader still considers itself the leader.

@@ -46,7 +46,7 @@ type member struct {
 	tickWeight  int
 
 	// The remaining fields are reset at each start of the member.
-	logs        logStore
+	logs        *raftlog.Files
 	state       *engine.DB
 	writer      *group.LogWriter
 	logOf       []*group.Log
@@ -129,8 +129,10 @@ func (m *member) open() {
 		pause: pause{loops: make([]int, len(c.groups)), appliers: make([]int, len(c.groups))},
 	}
 	c.tally.Starts++
-	m.logs = c.openLogs(m.logFS)
-	m.state = c.openDB(m.stateFS, "state")
+	logs, err := c.openLogFiles(m.logFS)
+	must(err)
+	m.logs = logs
+	m.state = c.openState(m.stateFS)
 	m.writer = group.NewIdleLogWriter(m.logs)
 	must(mvcc.RemoveIngests(m.stateFS, "ingest"))
 	m.openReplicas()
@@ -141,39 +143,15 @@ func (m *member) open() {
 	c.trace("member %d runs: closed %d, revisions %v", m.id, m.line.Closed(), m.revisions())
 }
 
-// logStore stores a member's logs.
-type logStore interface {
-	group.Logs
-	Close() error
-}
-
-// rowStore is the log store of older data directory formats.
-type rowStore struct {
-	group.RowLogs
-	db *engine.DB
-}
-
-func (r rowStore) Close() error { return r.db.Close() }
-
-func (c *cluster) openLogs(fs engine.FS) logStore {
-	if c.seed%4 == 0 {
-		db := c.openDB(fs, "log")
-		return rowStore{group.NewRowLogs(db), db}
-	}
-	logs, err := c.openLogFiles(fs)
-	must(err)
-	return logs
-}
-
 func (c *cluster) openLogFiles(fs engine.FS) (*raftlog.Files, error) {
 	must(fs.MkdirAll("log", 0o700))
 	must(engine.SyncDir(fs, ""))
 	return raftlog.Open(raftlog.Config{Dir: "log", MarkPath: "log/SYNCED", FS: fs, SegmentBytes: 64 << 10, Logger: quietLog, Fatal: c.fatal})
 }
 
-func (c *cluster) openDB(fs engine.FS, dir string) *engine.DB {
+func (c *cluster) openState(fs engine.FS) *engine.DB {
 	db, err := engine.Open(engine.Config{
-		Dir: dir, FS: fs, EnableWAL: dir == "log", CacheBytes: 8 << 10, Logger: quietLog, Fatal: c.fatal,
+		Dir: "state", FS: fs, CacheBytes: 8 << 10, Logger: quietLog, Fatal: c.fatal,
 		// NB: the memtable must never fill up between the simulation's own flushes. Pebble would then flush at an
 		// unpredictable time, and runs would not be repeatable.
 		MemTableBytes: 1 << 20,
@@ -287,8 +265,7 @@ func (m *member) openGroups() {
 			Observer: observer{m, i}, Core: core, Transport: m,
 			Clock: gate{m.c.clock, m, i}, Tick: 100 * time.Millisecond, ElectionTicks: m.c.electionTicks,
 			Logger: quietLog, Fatal: m.c.fatal, PieceBytes: m.c.pieceBytes,
-			Formats: func() group.Formats { return m.c.beforePieces(m, i) },
-		}, func() { m.c.maybeInterleave(m, i) })
+		}, func() { m.c.maybeInterleave(m, i) }, func() { m.c.beforePieces(m, i) })
 		must(err)
 		m.groups = append(m.groups, mg)
 		groups = append(groups, mg.Group)

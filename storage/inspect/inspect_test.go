@@ -17,9 +17,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
+	"github.com/pebbledash/pebbledash/pkg/testing/olddata"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
-	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/inspect"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -32,25 +32,19 @@ const lease = 77
 
 func openMember(t *testing.T, fs engine.FS, dir string) *member.Member {
 	t.Helper()
-	return openOlder(t, fs, dir, 0)
-}
-
-// openOlder is like openMember, but simulates an older binary that supports only the given formats.
-func openOlder(t *testing.T, fs engine.FS, dir string, formats group.Formats) *member.Member {
-	t.Helper()
-	m, err := member.Open(t.Context(), memberConfig(t, fs, dir, formats))
+	m, err := member.Open(t.Context(), memberConfig(t, fs, dir))
 	require.NoError(t, err)
 	<-m.Ready()
 	return m
 }
 
-func memberConfig(t *testing.T, fs engine.FS, dir string, formats group.Formats) member.Config {
+func memberConfig(t *testing.T, fs engine.FS, dir string) member.Config {
 	t.Helper()
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)
 	return member.Config{
 		Dir: dir, FS: fs, Name: "a", InitialCluster: "a=http://127.0.0.1:2380", ClientURLs: []string{"http://127.0.0.1:2379"},
-		Routes: routes, CacheBytes: 1 << 20, Logger: slog.New(slog.DiscardHandler), Formats: formats,
+		Routes: routes, CacheBytes: 1 << 20, Logger: slog.New(slog.DiscardHandler),
 		History: &member.HistoryConfig{Limits: history.Limits{Retention: time.Hour, MaxBytes: 1 << 30}, Prefix: "/registry"},
 	}
 }
@@ -77,10 +71,10 @@ func fill(t *testing.T, m *member.Member) {
 }
 
 // filledFS returns a file system with the filled data directory of a stopped member.
-func filledFS(t *testing.T, formats group.Formats) *engine.MemFS {
+func filledFS(t *testing.T) *engine.MemFS {
 	t.Helper()
 	fs := engine.NewCrashableMem()
-	m := openOlder(t, fs, "data", formats)
+	m := openMember(t, fs, "data")
 	fill(t, m)
 	require.NoError(t, m.CompactWait(t.Context(), m.Compacted()))
 	require.NoError(t, m.Close())
@@ -115,7 +109,7 @@ func keys(t *testing.T, d *inspect.Dir, span mvcc.Span, rev int64) (out []string
 }
 
 func TestVerifyIntactDataDir(t *testing.T) {
-	d := openDir(t, filledFS(t, 0), "data")
+	d := openDir(t, filledFS(t), "data")
 	require.Equal(t, "a", d.Identity().Name)
 	damage, verified := verify(t, d)
 	require.Empty(t, damage)
@@ -142,7 +136,7 @@ func TestVerifyIntactDataDir(t *testing.T) {
 }
 
 func TestKeys(t *testing.T) {
-	d := openDir(t, filledFS(t, 0), "data")
+	d := openDir(t, filledFS(t), "data")
 	require.Equal(t, []string{"/registry/leases/l=l@4", "/registry/pods/p=p3@9", "core=c3@8"}, keys(t, d, mvcc.Span{}, 0))
 	require.Equal(t, []string{"/registry/leases/l=l@4", "/registry/pods/p=p2@3"}, keys(t, d, mvcc.Span{}, 7))
 	require.Equal(t, []string{"/registry/pods/p=p2@3"}, keys(t, d, mvcc.SpanOf([]byte("/registry/p"), []byte("/registry/q")), 8))
@@ -157,7 +151,7 @@ func TestKeys(t *testing.T) {
 
 func TestHistory(t *testing.T) {
 	for _, limit := range []int{0, 1, 4, 5} { // With a low limit, History needs several passes.
-		d, err := inspect.Open(inspect.Config{Dir: "data", FS: filledFS(t, 0), HistoryBytes: limit})
+		d, err := inspect.Open(inspect.Config{Dir: "data", FS: filledFS(t), HistoryBytes: limit})
 		require.NoError(t, err)
 		versions := func(key string) (out []string) {
 			require.NoError(t, d.History(t.Context(), []byte(key), func(v *mvcc.Version) error {
@@ -176,7 +170,7 @@ func TestHistory(t *testing.T) {
 // A history database that has lost an SSTable is reported as damaged. An empty history directory, such as a
 // mount point, is not damaged: it means that the member has no history.
 func TestLostHistory(t *testing.T) {
-	fs := filledFS(t, 0)
+	fs := filledFS(t)
 	remove := func(suffix string) (damage []string, found bool) {
 		names, err := fs.List("data/history")
 		require.NoError(t, err)
@@ -201,11 +195,11 @@ func TestLostHistory(t *testing.T) {
 // A member refuses to start from a data directory whose volumes were emptied. Verify must report such a
 // directory as damaged.
 func TestEmptiedVolumesAreDamage(t *testing.T) {
-	fs := filledFS(t, 0)
+	fs := filledFS(t)
 	for _, dir := range []string{"data/state", "data/raft"} {
 		require.NoError(t, errors.Join(fs.RemoveAll(dir), fs.MkdirAll(dir, 0o700)))
 	}
-	_, err := member.Open(t.Context(), memberConfig(t, fs, "data", 0))
+	_, err := member.Open(t.Context(), memberConfig(t, fs, "data"))
 	require.ErrorContains(t, err, "has run before")
 	_, err = inspect.Open(inspect.Config{Dir: "data", FS: fs})
 	require.ErrorContains(t, err, "the data directory is damaged")
@@ -213,7 +207,7 @@ func TestEmptiedVolumesAreDamage(t *testing.T) {
 
 // A partly applied entry does not count as damage.
 func TestPartlyAppliedEntryIsNotDamage(t *testing.T) {
-	fs := filledFS(t, 0)
+	fs := filledFS(t)
 	db, err := engine.Open(engine.Config{Dir: "data/state", FS: fs, CacheBytes: 1 << 20, Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { t.Error(err) }})
 	require.NoError(t, err)
 	require.NoError(t, db.Set(metaKey(byte(mvcc.CoreGroup), "unfinished"), binary.BigEndian.AppendUint64(nil, 10), engine.NoSync))
@@ -228,7 +222,7 @@ func TestPartlyAppliedEntryIsNotDamage(t *testing.T) {
 // But a member may stop before core has applied that compaction. So if core is behind the key's group, the gap must not
 // be reported as damage.
 func TestVersionGapIsNotDamageIfCoreLags(t *testing.T) {
-	fs := filledFS(t, 0)
+	fs := filledFS(t)
 	openState := func(fs engine.FS) *engine.DB {
 		db, err := engine.Open(engine.Config{
 			Dir: "data/state", FS: fs, CacheBytes: 1 << 20,
@@ -300,10 +294,6 @@ func metaKey(group byte, name string) []byte {
 	return engine.AppendPrefix(append([]byte{0, group, 'm'}, name...))
 }
 
-func entryKey(group byte, index uint64) []byte {
-	return engine.AppendPrefix(binary.BigEndian.AppendUint64([]byte{0, group, 'e'}, index))
-}
-
 // The IDs of the groups in the default routing table.
 const (
 	core   = 1
@@ -322,15 +312,11 @@ func get(t *testing.T, db *engine.DB, key []byte) []byte {
 
 // Every kind of damage is found, with no false reports.
 func TestDamage(t *testing.T) {
-	// Use an older format level, which keeps the raft logs in Pebble. The test can then damage log rows just like state
-	// rows.
-	sound := filledFS(t, group.BulkFormats)
+	sound := filledFS(t)
 	for _, c := range []struct {
-		name string
-		// inLogs is set if the damage is planted in the raft logs instead of the state.
-		inLogs bool
-		plant  func(t *testing.T, db *engine.DB)
-		want   []string
+		name  string
+		plant func(t *testing.T, db *engine.DB)
+		want  []string
 	}{
 		{
 			name: "head of a version", want: []string{`pods: key "/registry/pods/p" at revision 9 has version 3 and create revision 3, but should have version 3 and create revision 2 (the previous version is at revision 3)`},
@@ -502,39 +488,11 @@ func TestDamage(t *testing.T) {
 				require.NoError(t, db.Set(engine.AppendPrefix(binary.BigEndian.AppendUint64([]byte{0, core, 'l'}, lease)), nil, engine.NoSync))
 			},
 		},
-		{
-			name: "entry lost", inLogs: true,
-			want: []string{"core: group: the log is damaged: entry 5 follows entry 3"},
-			plant: func(t *testing.T, db *engine.DB) {
-				t.Helper()
-				require.NoError(t, db.Delete(entryKey(core, 4), engine.NoSync))
-			},
-		},
-		{
-			name: "log begins behind the state", inLogs: true, want: []string{"events: entries up to"},
-			plant: func(t *testing.T, db *engine.DB) {
-				t.Helper()
-				row := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, 50), 2)
-				require.NoError(t, db.DeleteRange(entryKey(events, 0), entryKey(events, 50), engine.NoSync))
-				require.NoError(t, db.Set(engine.AppendPrefix([]byte{0, events, 't'}), row, engine.NoSync))
-			},
-		},
-		{
-			name: "log lost", inLogs: true, want: []string{"events: entries up to"},
-			plant: func(t *testing.T, db *engine.DB) {
-				t.Helper()
-				require.NoError(t, db.Delete(engine.AppendPrefix([]byte{0, events, 't'}), engine.NoSync))
-			},
-		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			fs := sound.CrashClone(engine.CrashCloneCfg{})
-			dir := "data/state"
-			if c.inLogs {
-				dir = "data/log"
-			}
 			db, err := engine.Open(engine.Config{
-				Dir: dir, FS: fs, EnableWAL: c.inLogs, CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
+				Dir: "data/state", FS: fs, CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
 				Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { panic(err) },
 			})
 			require.NoError(t, err)
@@ -551,9 +509,20 @@ func TestDamage(t *testing.T) {
 	}
 }
 
+func TestLogBeginsBehindState(t *testing.T) {
+	fs := filledFS(t)
+	logs, err := raftlog.Open(raftlog.Config{Dir: "data/raft", FS: fs, Fatal: func(err error) { t.Error(err) }})
+	require.NoError(t, err)
+	require.NoError(t, logs.Write([]raftlog.Change{{Group: events, Restart: &raftlog.Position{Index: 50, Term: 2}}}, true))
+	require.NoError(t, logs.Close())
+	damage, _ := verify(t, openDir(t, fs, "data"))
+	require.Len(t, damage, 1)
+	require.Contains(t, damage[0], "events: entries up to")
+}
+
 // TestDamagedLogFile checks that Verify finds a changed byte in a log entry.
 func TestDamagedLogFile(t *testing.T) {
-	fs := filledFS(t, 0)
+	fs := filledFS(t)
 	names, err := fs.List("data/raft")
 	require.NoError(t, err)
 	require.Len(t, names, 1)
@@ -581,17 +550,17 @@ func TestDamagedLogFile(t *testing.T) {
 // TestDamagedLogManifest checks that Verify finds a changed byte in the manifest of the old log database, as a start
 // does.
 func TestDamagedLogManifest(t *testing.T) {
-	fs := filledFS(t, group.LogFileFormats-1)
-	require.NoError(t, openOlder(t, fs, "data", group.LogFileFormats-1).Close()) // A restart adds records to the manifest.
-	names, err := fs.List("data/log")
+	fs := engine.OSFS()
+	dir := filepath.Join(olddata.Unpack(t, olddata.FirstRelease), "stopped")
+	names, err := fs.List(dir + "/log")
 	require.NoError(t, err)
 	names = slices.DeleteFunc(names, func(name string) bool { return !strings.HasPrefix(name, "MANIFEST-") })
-	f, err := fs.OpenReadWrite("data/log/"+slices.Max(names), "test")
+	f, err := fs.OpenReadWrite(dir+"/log/"+slices.Max(names), "test")
 	require.NoError(t, err)
 	_, err = f.WriteAt([]byte{0xff}, 7) // This is the first byte after the first record's header.
 	require.NoError(t, err)
 	require.NoError(t, f.Close())
-	damage, _ := verify(t, openDir(t, fs, "data"))
+	damage, _ := verify(t, openDir(t, fs, dir))
 	require.Contains(t, strings.Join(damage, "\n"), "has an invalid record before its end")
 }
 
@@ -682,7 +651,7 @@ func TestRealFiles(t *testing.T) {
 
 // An unreadable file is reported as an error. It must not count as damage, for which the advice is to discard the data.
 func TestUnreadableIsNotDamaged(t *testing.T) {
-	mem := filledFS(t, 0)
+	mem := filledFS(t)
 	for _, name := range []string{"state/MANIFEST", ".sst", "raft/", "history/"} {
 		t.Run(name, func(t *testing.T) {
 			denied := engine.WrapFaulty(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
@@ -716,7 +685,7 @@ func TestBrokenLink(t *testing.T) {
 		unmounted := filepath.Join(volume, "unmounted")
 		require.NoError(t, os.Rename(link, unmounted))
 		require.NoError(t, os.Symlink(target, link))
-		_, err := member.Open(t.Context(), memberConfig(t, engine.OSFS(), dir, 0))
+		_, err := member.Open(t.Context(), memberConfig(t, engine.OSFS(), dir))
 		require.ErrorContains(t, err, link+" is a broken symbolic link")
 		if sub == "raft" { // The keys can still be read.
 			d, err := inspect.Open(inspect.Config{Dir: dir})

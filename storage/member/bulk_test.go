@@ -8,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
-	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
@@ -21,12 +20,8 @@ func testBulkDeletes(t *testing.T) {
 	const keys = 400
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		withStableLeader(cfg)
-		cfg.Formats = group.BulkFormats
 		cfg.MaxListedKeys = 20
 	})
-	for _, n := range c.nodes {
-		c.eventually(func() bool { return n.Formats() == group.BulkFormats }, "the level does not rise")
-	}
 	key := func(resource string, i int) []byte { return fmt.Appendf(nil, "/registry/%s/%04d", resource, i) }
 	resources := []string{"events", "minions", "pods"}
 	for i, n := range c.nodes {
@@ -83,44 +78,6 @@ func testBulkDeletes(t *testing.T) {
 		c.eventually(func() bool { return n.Compacted() == rev }, "no compaction")
 		require.NoError(t, n.CompactWait(t.Context(), rev))
 	}
-}
-
-// TestBulkDeletesNeedFormatLevel checks that the bulk format is used only once all members can read it. Until then, the
-// log entry of a delete lists each deleted key.
-func TestBulkDeletesNeedFormatLevel(t *testing.T) { simulate(t, testBulkDeletesNeedFormatLevel) }
-
-func testBulkDeletesNeedFormatLevel(t *testing.T) {
-	reads := map[string]group.Formats{"b": group.TimeFormats}
-	c := newCluster(t, 3, func(cfg *member.Config) {
-		withStableLeader(cfg)
-		cfg.Formats = reads[cfg.Name]
-		cfg.MaxListedKeys = 2
-	})
-	some := func() {
-		for i := range 10 {
-			c.nodes[0].put(fmt.Sprintf("/registry/pods/%d", i), "v")
-		}
-		all := &evaluate.DeleteRange{Key: []byte("/registry/"), End: []byte("/registry0")}
-		require.EqualValues(t, 10, c.nodes[0].do(all).Deleted)
-		c.requireSameData()
-	}
-	for _, n := range c.nodes {
-		c.eventually(func() bool { return n.Formats() == group.TimeFormats }, "the level does not rise")
-	}
-	some()
-	for _, n := range c.nodes {
-		require.Zero(t, n.sink.bulkRevisions(), n.name)
-		require.Equal(t, group.TimeFormats, n.Formats(), n.name)
-	}
-	b := c.nodes[1]
-	b.close()
-	delete(reads, "b")
-	c.open(b)
-	for _, n := range c.nodes {
-		c.eventually(func() bool { return n.Formats() == group.NewestFormats }, "the level does not rise")
-	}
-	some()
-	c.eventually(func() bool { return c.nodes[0].sink.bulkRevisions() > 0 }, "no bulk delete was published")
 }
 
 func leaseKeys(t *testing.T, n *node, id int64) [][]byte {

@@ -114,9 +114,9 @@ func (m *Member) closeFiles() error {
 		return m.Err()
 	}
 	m.logs.StopWriting()
-	m.repairFile.Stamp(m.logs.Files())
 	err := m.Err()
 	if m.state != nil {
+		m.repairFile.Stamp(m.logs.Files())
 		err = m.state.Flush()
 	}
 	if err != nil {

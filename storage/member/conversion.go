@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/bootstrap"
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
@@ -38,9 +37,8 @@ func AdoptState(dir string, id Identity, conversion uint64, state RestoreResult,
 	if err != nil {
 		return err
 	}
-	d.ExpectState()
 	o := identity.Origin{Revision: state.Revision, Compacted: state.Compacted, Source: convertedSource + FormatID(conversion)}
-	return d.Initialize(id, identity.Cluster{Origin: o, Formats: group.NewestFormats}, createdBy)
+	return d.Initialize(id, identity.Cluster{Origin: o}, createdBy)
 }
 
 // RequestRaise makes the cluster raise its revision before it serves, because etcd may have given later ones. dir is as in AdoptState.

@@ -16,7 +16,6 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
-	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -227,7 +226,6 @@ func TestForceNewClusterWithReplacedDecision(t *testing.T) {
 		}}
 	}
 	replace := func(c *cluster) {
-		c.eventually(func() bool { return c.nodes[2].Formats() >= group.PieceFormats }, "entries cannot be split")
 		index := abandonWrites(c, "core", pieces, txn(make([]byte, (pieces-1)<<20), "abandoned"))
 		leader := c.leader()
 		for leader.LastIndexOfCore() < index-1 {

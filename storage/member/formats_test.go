@@ -93,7 +93,7 @@ func testFormats(t *testing.T) {
 func TestJoinerCanDowngrade(t *testing.T) { simulate(t, testJoinerCanDowngrade) }
 
 func testJoinerCanDowngrade(t *testing.T) {
-	const before = group.LogFileFormats - 1
+	const before = group.LogFileFormats
 	reads := map[string]group.Formats{"a": before, "b": group.NewestFormats}
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Formats = reads[cfg.Name] })
 	b := c.add(true)

@@ -49,12 +49,8 @@ func testVersions(t *testing.T) {
 		withStableLeader(cfg)
 		withHistory(cfg)
 		// Larger deletes are bulk deletes.
-		cfg.Formats = group.BulkFormats
 		cfg.MaxListedKeys = 2
 	})
-	for _, n := range c.nodes {
-		c.eventually(func() bool { return n.Formats() == group.BulkFormats }, "the level does not rise")
-	}
 	type version struct {
 		rev        int64
 		key, value string

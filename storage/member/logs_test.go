@@ -1,137 +1,140 @@
 package member_test
 
 import (
+	"encoding/json"
 	"fmt"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
 	"syscall"
 	"testing"
-	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/pkg/testing/olddata"
 	"github.com/pebbledash/pebbledash/storage/engine"
-	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
+
+// firstRelease copies a member of the first release to "data", and returns its revision. The member has its raft logs in
+// Pebble, and its last writes only there.
+func firstRelease(t *testing.T, fs engine.FS) int64 {
+	t.Helper()
+	folder := olddata.Unpack(t, olddata.FirstRelease)
+	_, err := vfs.Clone(engine.OSFS(), fs, filepath.Join(folder, "killed"), "data", vfs.CloneSync)
+	require.NoError(t, err)
+	require.NoError(t, engine.SyncDir(fs, ""))
+	content, err := os.ReadFile(filepath.Join(folder, "view.json"))
+	require.NoError(t, err)
+	var view struct{ Store struct{ Revision int64 } }
+	require.NoError(t, json.Unmarshal(content, &view))
+	return view.Store.Revision
+}
+
+// asFirstRelease gives a member the flags with which the directory of firstRelease was created.
+func asFirstRelease(cfg *member.Config) {
+	cfg.Name = "default"
+	cfg.InitialCluster = "default=" + cfg.PeerURLs[0]
+	cfg.Routes, _ = route.Parse(route.DefaultResourceGroups, "/registry")
+}
+
+// failToOpen returns the error of a start on the directory of firstRelease.
+func failToOpen(t *testing.T, fs engine.FS) error {
+	t.Helper()
+	cfg := member.Config{Dir: "data", FS: fs, PeerURLs: []string{"http://127.0.0.1:2380"}, Logger: slog.New(slog.DiscardHandler)}
+	asFirstRelease(&cfg)
+	_, err := member.Open(t.Context(), cfg)
+	require.Error(t, err)
+	return err
+}
+
+// logDirs returns the directories of raft logs that exist.
+func logDirs(t *testing.T, fs engine.FS) string {
+	t.Helper()
+	names, err := fs.List("data")
+	require.NoError(t, err)
+	slices.Sort(names)
+	return strings.Join(slices.DeleteFunc(names, func(name string) bool { return name != "log" && !strings.HasPrefix(name, "raft") }), " ")
+}
+
+// requireMovesLogs starts and stops the member of firstRelease.
+func requireMovesLogs(t *testing.T, fs engine.FS, rev int64) {
+	t.Helper()
+	m := start(t, fs, nil, asFirstRelease)
+	require.Equal(t, rev, m.Revision())
+	require.Equal(t, "raft", logDirs(t, fs))
+	require.NoError(t, m.Close())
+}
 
 // TestLogsMoveToFiles checks that an upgraded member moves its raft logs from the database to files. The test cuts the
 // power at every step of the move.
 func TestLogsMoveToFiles(t *testing.T) {
-	older := func(cfg *member.Config) { cfg.Formats = group.LogFileFormats - 1 }
 	fs := engine.NewCrashableMem()
-	m := start(t, fs, nil, older)
-	for i := range 50 {
-		do(t, m, &evaluate.Put{Key: fmt.Appendf(nil, "k%02d", i), Value: []byte(strings.Repeat("v", 100*i))})
-	}
-	rev := m.Revision()
-	require.NoError(t, m.Close())
-	logs := func(fs engine.FS) string {
-		names, err := fs.List("data")
-		require.NoError(t, err)
-		slices.Sort(names)
-		return strings.Join(slices.DeleteFunc(names, func(name string) bool { return name != "log" && name != "raft" }), " ")
-	}
-	require.Equal(t, "log", logs(fs))
-
-	// Upgrade the member, and wait until it has raised its format level. Its next start will then move the raft logs
-	// from the database to files.
-	m = start(t, fs, nil)
-	require.Eventually(t, func() bool { return m.Formats() == group.NewestFormats }, time.Minute, time.Millisecond)
-	do(t, m, &evaluate.Put{Key: []byte("last")})
-	rev++
-	// Some writes are now only in the log.
-	fs = fs.CrashClone(engine.CrashCloneCfg{})
-	require.NoError(t, m.Close())
-	require.Equal(t, "log", logs(fs))
-
+	rev := firstRelease(t, fs)
 	var mu sync.Mutex // guards crashed and moving: Pebble writes from several goroutines
 	crashed := []*engine.MemFS{}
 	moving := true
-	m = start(t, engine.WrapFaulty(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
+	m := start(t, engine.WrapFaulty(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		reads := op.Kind == errorfs.OpFileReadAt || op.Kind == errorfs.OpFileRead
 		mu.Lock()
 		defer mu.Unlock()
-		if moving && !reads && (strings.HasPrefix(op.Path, "data/raft") || strings.HasPrefix(op.Path, "data/log")) {
+		if moving && !reads && (op.Path == "data" || strings.HasPrefix(op.Path, "data/raft") || strings.HasPrefix(op.Path, "data/log")) {
 			crashed = append(crashed, fs.CrashClone(engine.CrashCloneCfg{}))
 		}
 		return nil
-	})), nil)
+	})), nil, asFirstRelease)
 	mu.Lock()
 	moving = false
 	mu.Unlock()
 	require.Equal(t, rev, m.Revision())
-	require.Equal(t, "raft", logs(fs))
+	require.Equal(t, "raft", logDirs(t, fs))
 	require.NoError(t, m.Close())
-	require.Greater(t, len(crashed), 10)
 	found := map[string]int{}
 	for _, fs := range crashed {
-		found[logs(fs)]++
-		m := start(t, fs, nil)
-		require.Equal(t, rev, m.Revision())
-		require.Equal(t, "raft", logs(fs))
-		require.NoError(t, m.Close())
+		found[logDirs(t, fs)]++
+		requireMovesLogs(t, fs, rev)
 	}
-	require.Positive(t, found["log"])
-	require.Positive(t, found["log raft"])
-	require.Positive(t, found["raft"])
+	for _, dirs := range []string{"log", "log raft.tmp", "log raft", "raft"} {
+		require.Positive(t, found[dirs], dirs)
+	}
 }
 
 // TestDiskFullWhileLogsMove fills the disk while a member moves its raft logs from a database to files. The member must
 // stop with an error, and start again once there is room.
 func TestDiskFullWhileLogsMove(t *testing.T) {
 	fs := engine.NewCrashableMem()
-	m := start(t, fs, nil, func(cfg *member.Config) { cfg.Formats = group.LogFileFormats - 1 })
-	do(t, m, &evaluate.Put{Key: []byte("k")})
-	rev := m.Revision()
-	require.NoError(t, m.Close())
-	m = start(t, fs, nil)
-	require.Eventually(t, func() bool { return m.Formats() == group.NewestFormats }, time.Minute, time.Millisecond)
-	require.NoError(t, m.Close())
+	rev := firstRelease(t, fs)
 	full := engine.WrapFaulty(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if op.Kind == errorfs.OpFileWriteAt && strings.HasPrefix(op.Path, "data/raft") {
 			return syscall.ENOSPC
 		}
 		return nil
 	}))
-	_, err := member.Open(t.Context(), member.Config{
-		Dir: "data", FS: full, Name: "a", InitialCluster: "a=http://127.0.0.1:2380", PeerURLs: []string{"http://127.0.0.1:2380"},
-		Logger: slog.New(slog.DiscardHandler),
-	})
-	require.ErrorIs(t, err, syscall.ENOSPC)
-	m = start(t, fs.CrashClone(engine.CrashCloneCfg{}), nil) // A crash releases the lock.
-	require.Equal(t, rev, m.Revision())
-	require.NoError(t, m.Close())
+	require.ErrorIs(t, failToOpen(t, full), syscall.ENOSPC)
+	requireMovesLogs(t, fs.CrashClone(engine.CrashCloneCfg{}), rev) // A crash releases the lock.
 }
 
-// TestNoRoomForLogFiles starts a member whose disk has no room to copy the raft logs from the database to log
-// files. The member must keep the logs in the database, and move them at a later start, when there is room.
+// A member that has no room for the copy of its raft logs does not start, and keeps its format.
 func TestNoRoomForLogFiles(t *testing.T) {
 	disk := &smallDisk{FS: engine.NewMem()}
-	disk.left.Store(1 << 30)
-	m := start(t, disk, nil, func(cfg *member.Config) { cfg.Formats = group.LogFileFormats - 1 })
-	do(t, m, &evaluate.Put{Key: []byte("k"), Value: make([]byte, 1<<20)})
-	require.NoError(t, m.Close())
-	m = start(t, disk, nil)
-	require.Eventually(t, func() bool { return m.Formats() == group.NewestFormats }, time.Minute, time.Millisecond)
-	require.NoError(t, m.Close())
-
-	for _, left := range []uint64{10 << 20, 64 << 20, 1 << 30} {
+	rev := firstRelease(t, disk)
+	for _, left := range []uint64{10 << 20, 64 << 20} {
 		disk.left.Store(left)
-		m = start(t, disk, nil)
-		do(t, m, &evaluate.Put{Key: []byte("k")})
-		require.NoError(t, m.Close())
-		names, err := disk.List("data")
-		require.NoError(t, err)
-		require.Equal(t, left < 1<<30, slices.Contains(names, "log"), "%d bytes are left", left)
-		require.Equal(t, left == 1<<30, slices.Contains(names, "raft"))
-		require.NotContains(t, names, "raft.tmp")
+		require.ErrorContains(t, failToOpen(t, disk), "free some space")
+		require.Equal(t, "log", logDirs(t, disk))
 	}
+	dir, err := member.OpenDataDir(member.DataDirConfig{Dir: "data", FS: disk, Formats: group.FirstFormats})
+	require.NoError(t, err)
+	require.NoError(t, dir.Close())
+	disk.left.Store(1 << 30)
+	requireMovesLogs(t, disk, rev)
 }
 
 // A start removes the old database from log/, but keeps what an operator has put there.

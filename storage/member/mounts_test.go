@@ -7,13 +7,11 @@ import (
 	"slices"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
-	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/inspect"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
@@ -71,46 +69,32 @@ func (m *mountPointFS) Rename(from, to string) error {
 }
 
 // TestMountPoints: each subdirectory of a data directory may be a mount point, whether the member uses it or not.
-// The test covers a new data directory, and one that an older binary has created.
+// The test covers a new data directory, and one of the first release.
 func TestMountPoints(t *testing.T) {
 	for _, dir := range []string{"log", "raft", "state", "history", "checkpoints"} {
 		for _, older := range []bool{false, true} {
-			t.Run(dir+map[bool]string{true: " of an older binary"}[older], func(t *testing.T) {
+			t.Run(dir+map[bool]string{true: " of the first release"}[older], func(t *testing.T) {
 				disk := &mountPointFS{FS: engine.NewMem()}
 				rev := int64(1)
-				put := func(m *member.Member) {
+				if older {
+					rev = firstRelease(t, disk)
+				}
+				disk.mount(t, "data/"+dir)
+				if older && dir == "raft" {
+					// The move of the logs has to replace that directory.
+					require.ErrorContains(t, failToOpen(t, disk), "unmount it for this start")
+					disk.mountPoints = nil
+					require.NoError(t, disk.RemoveAll("data/raft"))
+				}
+				for range 3 {
+					m := start(t, disk, nil, asFirstRelease)
 					require.Equal(t, rev, m.Revision())
 					rev++
 					require.Equal(t, rev, do(t, m, &evaluate.Put{Key: []byte("k")}).Revision)
-				}
-				if older {
-					if dir != "raft" { // Mount "raft" later, because the older binary has no such directory.
-						disk.mount(t, "data/"+dir)
-					}
-					m := start(t, disk, nil, func(cfg *member.Config) { cfg.Formats = group.LogFileFormats - 1 })
-					put(m)
-					require.NoError(t, m.Close())
-					if dir == "raft" {
-						disk.mount(t, "data/"+dir)
-					}
-					m = start(t, disk, nil)
-					require.Eventually(t, func() bool { return m.Formats() == group.NewestFormats }, time.Minute, time.Millisecond)
-					put(m)
-					require.NoError(t, m.Close())
-				} else {
-					disk.mount(t, "data/"+dir)
-				}
-				for range 3 {
-					m := start(t, disk, nil)
-					put(m)
 					require.NoError(t, m.Close())
 				}
-				names, err := disk.List("data/log")
-				names = slices.DeleteFunc(names, func(name string) bool { return name == "lost+found" })
-				// An upgrade moves the logs from data/log to data/raft. The move is skipped if data/raft is a mount
-				// point, because the upgrade has to replace that directory.
-				stay := older && dir == "raft"
-				require.Equal(t, stay, err == nil && len(names) > 0, "%v", names)
+				names, _ := disk.List("data/log")
+				require.Subset(t, []string{"lost+found"}, names)
 			})
 		}
 	}

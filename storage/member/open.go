@@ -71,7 +71,7 @@ func (m *Member) bootstrap(ctx context.Context) (*datadir.Facts, error) {
 	for _, concern := range m.concerns {
 		c.Logger.Warn("the member's directories need attention", "problem", concern.Summary, "remedy", concern.Remedy)
 	}
-	m.logs = logstore.New(m.env, m.dir, opened.Log, logstore.Config{Routes: c.Routes, MemTableBytes: c.MemTableBytes, SyncSeconds: m.metrics.fsync})
+	m.logs = logstore.New(m.env, m.dir, opened.Log, logstore.Config{Routes: c.Routes, HoldFormat: c.HoldFormat, SyncSeconds: m.metrics.fsync})
 	m.repairFile = guard.NewRepairFile(m.env, m.dir, facts.Record)
 	m.mayRestart.Store(mayRestart)
 	// A restore or a conversion gives the cluster an ID that the flags do not.
@@ -175,7 +175,7 @@ func (m *Member) openData(mark raftlog.Mark, journal *mvcc.HashJournal) (err err
 	if err != nil {
 		return err
 	}
-	m.replicas, err = replica.Open(m.env, m.dir, m.state, m.logs.Store(), replica.Config{
+	m.replicas, err = replica.Open(m.env, m.dir, m.state, m.logs.Files(), replica.Config{
 		Routes: m.cfg.Routes,
 		Line: revline.Config{
 			Sink: m.cfg.Events, Hashes: journal, MaxHeldBytes: m.cfg.memoryShare(16, 64<<20),

@@ -111,7 +111,7 @@ func (m *Member) evaluateConfig() evaluate.Config {
 		CheckVersion: m.records.CheckVersion, Limits: m.formats.Limits, Panicked: m.panicked,
 		// A raise names its revision, as a migration does, and no other write may come before it.
 		Migrating: func() bool { return m.restrictions.migrating.Load() || m.raise.isPending() },
-		Time:      func() int64 { return group.Time(m.Formats(), m.cfg.Clock) },
+		Time:      func() int64 { return m.cfg.Clock.Now().UnixMilli() },
 	}
 }
 
@@ -206,7 +206,7 @@ func (m *Member) openGroups() error {
 			Observer: observer{m, i}, Transport: m.transport,
 			Clock: m.cfg.Clock, ElectionTicks: m.cfg.ElectionTicks, OnApplied: onApplied,
 			Logger: m.cfg.Logger.With("group", r.Name), Fatal: m.env.Fail, ApplySeconds: m.metrics,
-			Traced: m.cfg.Traced, Formats: m.Formats, Pacer: m.debts.pacer, HasSlowLookups: r.Store.HasSlowLookups,
+			Traced: m.cfg.Traced, Pacer: m.debts.pacer, HasSlowLookups: r.Store.HasSlowLookups,
 			MaxRunning: m.cfg.MaxRunningWrites, MaxInflightBytes: m.cfg.memoryShare(64, 16<<20),
 			OnHeld: func(op evaluate.Op, numWaiting int, d time.Duration) { held.add(r.Name, op, numWaiting, d) },
 		}

@@ -65,9 +65,6 @@ var translations = [...]translation{
 		"64 MiB must be sent directly to the leader")},
 	{group.ErrTooLarge, status.Error(codes.InvalidArgument, "pebbledash: request is too large: at most 1 GiB of keys and values "+
 		"may be changed in one request; delete a smaller range")},
-	{group.ErrTooLargeUntilUpgrade, status.Error(codes.InvalidArgument, "pebbledash: request is too large: "+
-		"until all members are upgraded, one request can change at most 48 MiB of keys and values; "+
-		"delete a smaller range")},
 	{evaluate.ErrNoMemory, rpctypes.ErrGRPCRequestTooManyRequests},
 	{evaluate.ErrAnswerTooLong, ErrAnswerTooLong},
 	{group.ErrNotSequencer, rpctypes.ErrGRPCLeaderChanged}, // This is rare, because the member usually retries.

@@ -267,7 +267,6 @@ func restoreUnnamed(ctx context.Context, cfg RestoreConfig, dir *datadir.Dir) (R
 
 // restoreState creates the Pebble database in dir, and fills it from the backup or snapshot file in cfg.
 func restoreState(ctx context.Context, cfg RestoreConfig, dir *datadir.Dir) (RestoreResult, error) {
-	dir.ExpectState()
 	if err := cfg.FS.MkdirAll(dir.StateDir(), datadir.DirMode); err != nil {
 		return RestoreResult{}, err
 	}

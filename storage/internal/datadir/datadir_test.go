@@ -108,8 +108,8 @@ func TestDataDir(t *testing.T) {
 	require.Equal(t, []string{"LOCK", "VERSION", "member", "raft", "state"}, names)
 	content, err := d.ReadFile(versionName)
 	require.NoError(t, err)
-	// An older binary, which keeps the raft logs in a database, writes format 1. This binary writes format 6.
-	want := strings.NewReplacer(`"format": 1`, `"format": 6`, "46bebc5b", "1e9db2f8").Replace(testVersion)
+	// The first release writes format 1.
+	want := strings.NewReplacer(`"format": 1`, `"format": 7`, "46bebc5b", "004bdd75").Replace(testVersion)
 	require.Equal(t, strings.Split(want, "\n"), strings.Split(string(content), "\n"))
 
 	// Foreign files that appear later are ignored.
@@ -359,24 +359,6 @@ func TestDataDirLeftovers(t *testing.T) {
 		require.False(t, d.Exists(d.Path(tempName)))
 		require.NoError(t, d.Close())
 	}
-}
-
-// TestDataDirLeftoverLogs joins a cluster after a failed start has left a "raft" directory behind. The member must not
-// conclude from that directory that its logs are in the newer file format.
-func TestDataDirLeftoverLogs(t *testing.T) {
-	fsys := engine.NewMem()
-	require.NoError(t, fsys.MkdirAll(testDir+"/raft", 0o700))
-	joins := testIdentity
-	joins.Voters = nil
-	joins.Joined = true
-	d, created, err := openAndBind(fsys, testDir, joins)
-	require.NoError(t, err)
-	require.True(t, created)
-	_, there, err := d.LogFiles()
-	require.NoError(t, err)
-	require.False(t, there)
-	require.Equal(t, group.FirstFormats, d.Formats())
-	require.NoError(t, d.Close())
 }
 
 // If Stat fails on the directory of the log files, LogFiles must return the error instead of assuming that the

@@ -57,10 +57,6 @@ type Dir struct {
 	replaceMu sync.Mutex
 	// maxFormats is the highest data format level that this process can read.
 	maxFormats group.Formats
-	// clusterFormats is the format level of the cluster that a new member joins, or 0.
-	clusterFormats group.Formats
-	// minFormats is the format level of a state that was restored before Bind.
-	minFormats group.Formats
 	// version is the content of VERSION. It is nil in a new directory.
 	version *versionFile
 	// foreignFiles holds the names of any unrelated files that were in the directory before its initialization.
@@ -163,9 +159,6 @@ func (d *Dir) Use(routes string) error {
 	return nil
 }
 
-// ExpectState notes that a restore fills the state of this new directory.
-func (d *Dir) ExpectState() { d.minFormats = group.HeadFormats }
-
 // load inspects the locked directory, and cleans up after an interrupted creation.
 func (d *Dir) load() error {
 	if err := d.writeHolder(); err != nil {
@@ -229,13 +222,11 @@ func (d *Dir) Bind(want identity.Identity, createdBy string) error {
 	if want.Joined {
 		want.Voters = nil // Normalize an empty list to nil, so that the identity is the same after a restart.
 	}
-	v := &versionFile{format: group.FirstFormats, identity: want, createdBy: createdBy}
-	// A member of a new cluster starts at the format level LogFileFormats. A joining member must not exceed its
-	// cluster's level, so that the member can be downgraded to the release that its peers run.
-	if d.maxFormats >= group.LogFileFormats && (!want.Joined || d.clusterFormats >= group.LogFileFormats) {
+	v := &versionFile{format: min(d.maxFormats, group.NewestFormats), identity: want, createdBy: createdBy}
+	if want.Joined {
+		// Do not exceed the cluster's level, so that the member can return to the release that its peers run.
 		v.format = group.LogFileFormats
 	}
-	v.format = max(v.format, d.minFormats)
 	if err := d.create(v); err != nil {
 		return fmt.Errorf("cannot create data directory %s: %w", d.dir, err)
 	}
@@ -326,17 +317,7 @@ func (d *Dir) create(v *versionFile) error {
 	if decoded, err := decodeVersion(content, d.maxFormats); err != nil || !reflect.DeepEqual(decoded, v) {
 		return fmt.Errorf("cannot write the %s file: a member name is not valid UTF-8, or the list of members is too long", versionName)
 	}
-	logDir := LogFilesName
-	if v.format < group.LogFileFormats {
-		logDir = logName
-		d.walDir = ""
-		// An interrupted first start may have left raft/ behind. Remove it, because older releases delete log/ if raft/
-		// exists.
-		if err := d.CheckRemoved(LogFilesName, d.fs.Remove(d.Path(LogFilesName))); err != nil {
-			return err
-		}
-	}
-	for _, name := range []string{logDir, StateName} {
+	for _, name := range []string{LogFilesName, StateName} {
 		if err := d.fs.MkdirAll(d.Path(name), DirMode); err != nil {
 			return err
 		}
@@ -380,7 +361,6 @@ func (d *Dir) RaiseFormats(level group.Formats) error {
 
 // Initialize makes a new directory that of a member of the given cluster.
 func (d *Dir) Initialize(id identity.Identity, cluster identity.Cluster, createdBy string) error {
-	d.clusterFormats = cluster.Formats
 	if id.Joined {
 		if err := d.RememberPeers(cluster.URLsExcept(id.MemberID)); err != nil {
 			return fmt.Errorf("member: cannot write the peer URLs to data directory %s: %w", d.dir, err)
@@ -392,7 +372,7 @@ func (d *Dir) Initialize(id identity.Identity, cluster identity.Cluster, created
 	if err := d.Bind(id, createdBy); err != nil {
 		return fmt.Errorf("member: %w", err)
 	}
-	if err := d.RaiseFormats(d.clusterFormats); err != nil {
+	if err := d.RaiseFormats(cluster.Formats); err != nil {
 		return fmt.Errorf("member: %w", err)
 	}
 	return nil

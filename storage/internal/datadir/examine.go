@@ -166,8 +166,11 @@ func (d *Dir) ExamineAll(ctx context.Context, suspicion *Verdict) (*Exam, error)
 		d.planMend(e)
 		return e, err
 	}
-	err = d.CheckLog(e.Log, func(int) error { return ctx.Err() })
-	if e.Log != nil {
+	pace := func(int) error { return ctx.Err() }
+	if e.Log == nil {
+		err = engine.CheckFiles(d.fs, d.LogDir(), "", pace)
+	} else {
+		err = e.Log.Check(pace)
 		_, e.Log = e.Log.Close(), nil // Nothing was written.
 	}
 	if err == nil {
@@ -190,14 +193,6 @@ func (d *Dir) planMend(e *Exam) {
 			e.Ends[g] = group.End{Last: plan.Last(g), Committed: applied, Term: plan.Last(g).Term}
 		}
 	}
-}
-
-// CheckLog reads the whole raft log from the disk. files is nil if the log has the old format.
-func (d *Dir) CheckLog(files *raftlog.Files, pace engine.Pace) error {
-	if files != nil {
-		return files.Check(pace)
-	}
-	return engine.CheckFiles(d.fs, d.LogDir(), "", pace)
 }
 
 // CheckState reads the whole state from the disk. It begins with the suspected file, if any.

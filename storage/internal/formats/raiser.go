@@ -22,8 +22,8 @@ import (
 //  2. Every member writes the new level to its VERSION file. From then on the member cannot be downgraded.
 //  3. The sequencer updates Table. A member that has applied the update writes the new formats.
 //
-// Membership changes are blocked during steps 2 and 3, so that no member misses step 2. Backups omit Table, so a
-// restored cluster starts again at the first level.
+// Membership changes are blocked during steps 2 and 3, so that no member misses step 2. Backups omit Table, so the
+// members of a restored cluster agree anew.
 
 // A WriteFunc changes a table of records, provided that it has the given version.
 type WriteFunc func(ctx context.Context, table string, version int64, writes []mvcc.RecordWrite) (int64, error)

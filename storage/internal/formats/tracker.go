@@ -149,7 +149,7 @@ func CheckCanRead(peerLevel, level group.Formats) error {
 // Limits returns how much one request may change at the cluster's format level.
 func (fm *Tracker) Limits() evaluate.Limits {
 	l := group.Limits(fm.Level())
-	if l.MaxListedKeys > 0 && fm.cfg.MaxListedKeys > 0 {
+	if fm.cfg.MaxListedKeys > 0 {
 		l.MaxListedKeys = fm.cfg.MaxListedKeys
 	}
 	return l

@@ -189,7 +189,7 @@ func (fc *FileCheck) checkRestartable(ctx context.Context, pace engine.Pace) err
 	if err := cmp.Or(fc.cfg.Dir.CheckIdentity(), fc.cfg.State.CheckManifest()); err != nil {
 		return err
 	}
-	found := fc.cfg.Dir.CheckLog(fc.cfg.Logs.Files(), pace)
+	found := fc.cfg.Logs.Files().Check(pace)
 	if !engine.IsDamage(found) || !fc.cfg.AutoRepair {
 		return found
 	}
@@ -200,7 +200,7 @@ func (fc *FileCheck) checkRestartable(ctx context.Context, pace engine.Pace) err
 	if err := fc.rewriteLog(ctx, found); err != nil {
 		return err
 	}
-	return fc.cfg.Dir.CheckLog(fc.cfg.Logs.Files(), pace)
+	return fc.cfg.Logs.Files().Check(pace)
 }
 
 // rewriteLog writes the raft log anew, because of the given damage.
@@ -228,7 +228,7 @@ func (fc *FileCheck) KeepLog(ctx context.Context) {
 	files := fc.cfg.Logs.Files()
 	// Without its state the process may have the last copy, and must go on. Recovery.Run says so.
 	isOnlyLogGone := func() bool { return files.CheckInPlace() != nil && fc.cfg.State.CheckInPlace() == nil }
-	for files != nil && fc.env.Await(ctx, nil, placeInterval) == nil {
+	for fc.env.Await(ctx, nil, placeInterval) == nil {
 		if !isOnlyLogGone() || fc.env.Await(ctx, nil, settleTime) != nil || !isOnlyLogGone() {
 			continue
 		}

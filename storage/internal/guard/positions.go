@@ -279,7 +279,7 @@ func (g *Gate) vouch(id uint64, response positionResponse) {
 	}
 	if g.state.CompareAndSwap(gateUnvouched, gateOpen) {
 		// Advance the mark, so that the peers can tell this start from the last one.
-		if err := g.cfg.Logs.Store().Write(nil, true); err != nil {
+		if err := g.cfg.Logs.Files().Write(nil, true); err != nil {
 			g.env.Fail(err)
 		}
 		g.wake.Notify()

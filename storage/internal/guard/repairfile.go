@@ -72,7 +72,7 @@ func (rf *RepairFile) RecordRepair() {
 // REQUIRES: nothing writes to the log any more.
 func (rf *RepairFile) Stamp(files *raftlog.Files) {
 	damage, ok := errors.AsType[*datadir.DamageError](rf.env.Err())
-	if !ok || damage.Harm == datadir.Damaged || files == nil || files.SyncMark() != nil {
+	if !ok || damage.Harm == datadir.Damaged || files.SyncMark() != nil {
 		return
 	}
 	v := damage.Verdict

@@ -38,8 +38,9 @@ func Open(t *testing.T, line revline.Config) *Data {
 	require.NoError(t, err)
 	env := node.New(node.Config{TickInterval: 100 * time.Millisecond, ElectionTicks: 10, Fatal: func(err error) { t.Error(err) }})
 	const url = "http://127.0.0.1:1"
+	// The directory can take one more level, so that a test can raise it.
 	opened, err := bootstrap.Run(t.Context(), bootstrap.Config{
-		Dir:    datadir.Config{Dir: "data", FS: engine.NewMem(), Logger: env.Logger, Formats: group.NewestFormats},
+		Dir:    datadir.Config{Dir: "data", FS: engine.NewMem(), Logger: env.Logger, Formats: group.NewestFormats + 1},
 		Intent: startup.Intent{Claim: identity.NewClaim("one", []string{url}, "one="+url, "token"), Routes: routes.String()},
 		Fatal:  env.Fail, Clock: env.Clock, Logger: env.Logger,
 	})
@@ -48,7 +49,7 @@ func Open(t *testing.T, line revline.Config) *Data {
 	d := &Data{Env: env, Dir: opened.Dir, t: t}
 
 	const memoryBytes = 1 << 20
-	logs := logstore.New(env, d.Dir, opened.Log, logstore.Config{Routes: routes, MemTableBytes: memoryBytes})
+	logs := logstore.New(env, d.Dir, opened.Log, logstore.Config{Routes: routes})
 	require.NoError(t, logs.Resume())
 	state, err := statedb.Open(env, d.Dir, statedb.Config{CacheBytes: memoryBytes, MemTableBytes: memoryBytes})
 	require.NoError(t, err)
@@ -58,7 +59,7 @@ func Open(t *testing.T, line revline.Config) *Data {
 		logs.StopWriting()
 		require.NoError(t, errors.Join(state.Close(), logs.Close(), d.Dir.Close()))
 	})
-	d.Replicas, err = replica.Open(env, d.Dir, state, logs.Store(), replica.Config{Routes: routes, Line: line})
+	d.Replicas, err = replica.Open(env, d.Dir, state, logs.Files(), replica.Config{Routes: routes, Line: line})
 	require.NoError(t, err)
 	return d
 }

@@ -25,7 +25,7 @@ func ToNotSequencerError(err error) error {
 // message. The codes are part of the protocol between members.
 var remoteErrors = map[byte]error{
 	1: group.ErrNotSequencer, 2: group.ErrLeaderChanged, 3: group.ErrNoLeader, 4: group.ErrTimeout,
-	5: group.ErrTooManyRequests, 6: group.ErrStopped, 7: group.ErrTooLarge, 8: group.ErrTooLargeUntilUpgrade,
+	5: group.ErrTooManyRequests, 6: group.ErrStopped, 7: group.ErrTooLarge, // 8 is taken by older releases.
 	9:  evaluate.ErrAnswerTooLong,
 	10: mvcc.ErrCompacted, 11: mvcc.ErrFutureRevision,
 	20: evaluate.ErrKeyNotFound, 21: evaluate.ErrInternal, 22: evaluate.ErrRecordsChanged,

@@ -179,7 +179,6 @@ func (r *Replica) HeldBytes() int64 {
 
 // LogBytesAfter returns the disk space needed to keep the entries after the given index.
 func LogBytesAfter(log *group.Log, index uint64) int64 {
-	// Use the size of the entries or the size of the log files that hold them, whichever is larger. The file size is 0
-	// if the log is stored in Pebble.
+	// Use the size of the entries or the size of the log files that hold them, whichever is larger.
 	return max(log.BytesBehind(index), log.PinnedBytes(index+1))
 }

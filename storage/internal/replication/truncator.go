@@ -68,10 +68,8 @@ func (tr *Truncator) Loop(ctx context.Context) {
 		case <-tr.state.Flushed():
 			tr.updateLaggards(ctx)
 		case <-ticker.C():
-			if files := tr.logs.Files(); files != nil {
-				if err = files.SyncMark(); err != nil {
-					break
-				}
+			if err = tr.logs.Files().SyncMark(); err != nil {
+				break
 			}
 			hadLaggards := tr.updateLaggards(ctx)
 			if tr.isLogLong() {

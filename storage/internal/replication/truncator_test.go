@@ -57,7 +57,7 @@ func TestIdleGroupLogIsTruncated(t *testing.T) {
 	require.NoError(t, files.Close())
 }
 
-// largeEntryLogs simulates a log that is stored in a database. The log has 100 entries of 100 MiB each.
+// largeEntryLogs simulates a log that has 100 entries of 100 MiB each.
 type largeEntryLogs struct{ group.RowLogs }
 
 func (largeEntryLogs) Load(_ mvcc.GroupID, entry func(raftlog.Position, int) error) (s raftlog.LogState, begun bool, err error) {
@@ -67,9 +67,8 @@ func (largeEntryLogs) Load(_ mvcc.GroupID, entry func(raftlog.Position, int) err
 	return s, true, err
 }
 
-// TestLargeEntriesInDatabase checks that truncation keeps fewer than CatchUpEntries entries if they are very large. It
-// covers the older format, which stores the raft log in a database.
-func TestLargeEntriesInDatabase(t *testing.T) {
+// TestLargeEntries checks that truncation keeps fewer than CatchUpEntries entries if they are very large.
+func TestLargeEntries(t *testing.T) {
 	log, err := group.OpenLog(largeEntryLogs{}, 1)
 	require.NoError(t, err)
 	tr := Truncator{cfg: TruncatorConfig{CatchUpEntries: 80}}

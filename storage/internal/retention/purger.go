@@ -111,12 +111,11 @@ func (p *Purger) checkSteps() error {
 		return err
 	}
 	_, historyErr := p.historyToErase()
-	_, logsErr := p.logsToErase()
 	copies, copiesErr := p.dir.Copies()
 	for _, c := range copies {
 		copiesErr = cmp.Or(copiesErr, c.CheckDeletable())
 	}
-	return errors.Join(historyErr, p.checkRoomForRewrite(), logsErr, copiesErr)
+	return errors.Join(historyErr, p.checkRoomForRewrite(), copiesErr)
 }
 
 // ServeProgress returns this member's encoded [PurgeProgress]. Any payload asks for a check.
@@ -296,20 +295,9 @@ func (p *Purger) checkRoomForRewrite() error {
 	return nil
 }
 
-func (p *Purger) logsToErase() (*raftlog.Files, error) {
-	files := p.logs.Files()
-	if files == nil {
-		return nil, errors.New("the member's raft logs have the format of an older release; upgrade all members, and then restart this one")
-	}
-	return files, nil
-}
-
 // EraseInLogs drops all applied entries, including those that are normally kept for members that are down.
 func (p *Purger) EraseInLogs(ctx context.Context) error {
-	files, err := p.logsToErase()
-	if err != nil {
-		return err
-	}
+	files := p.logs.Files()
 	mustDrop := map[*replica.Replica]uint64{}
 	for pause := p.env.ElectionTimeout(); ctx.Err() == nil; pause = p.env.TickInterval {
 		if err := p.state.Flush(); err != nil {
