@@ -242,7 +242,7 @@ func TestReleasedCommands(t *testing.T) {
 
 			m := newMigration(t, binaries{pebbledash: c.command}, from[0].client, to[0].client)
 			_, done := m.start()
-			waitForRevision(t, client(t, to[0].client, ""), made.Revision)
+			waitForText(t, m.output, fmt.Sprint(" at revision ", made.Revision))
 			out, err := m.try(append([]string{"finish"}, m.flags...)...)
 			require.NoError(t, err, out)
 			require.NoError(t, <-done)
