@@ -75,6 +75,9 @@ func readUsers(ctx context.Context, c *clientv3.Client) (string, error) {
 		if err != nil {
 			return "", err
 		}
+		if name == "root" {
+			role.Perm = nil // etcd 3.5 does not list the permission that this role implies.
+		}
 		fmt.Fprintf(&text, "role %s: %v\n", name, role.Perm)
 	}
 	return text.String(), nil

@@ -27,7 +27,8 @@ func (p *play) missManyRevisions(in incident) {
 	const missed = 6000
 	s := p.source
 	before := p.awaitKeys()
-	end := p.beginAbsence(in.absence)
+	// A silent cut would leave a watch behind, which gets the events as they come.
+	end := p.beginAbsence(strings.TrimPrefix(in.absence, "silent "))
 	var writers errgroup.Group
 	writers.SetLimit(64)
 	for i := range missed {
@@ -45,8 +46,7 @@ func (p *play) missManyRevisions(in incident) {
 	got, err := readKeys(p.t.Context(), p.mirror.client, middle)
 	require.NoError(p.t, err)
 	require.Equal(p.t, want, got)
-	// A silent cut leaves a watch behind, which gets the events as they come.
-	if !s.isPebbledash && in.absence != "silent cut" {
+	if !s.isPebbledash {
 		require.Less(p.t, s.sentEvents()-events, float64(missed/2), "the mirror has caught up by a watch")
 	}
 }

@@ -134,6 +134,9 @@ func (p *play) askByTime(in incident) {
 	s.put(settingsKey, configMap("settings", "seen"))
 	p.record()
 	seen := m.seenMoment(s)
+	// A kill would otherwise cost the time since the last change.
+	s.put(p.key(), p.value())
+	p.awaitKeys()
 	end := p.beginAbsence(in.absence)
 	s.put(settingsKey, configMap("settings", "missed"))
 	missed := nextMillisecond()

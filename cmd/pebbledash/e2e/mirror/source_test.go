@@ -119,7 +119,9 @@ func etcdProgram(t *testing.T, name string) string {
 func (s *source) startProxy(memberURL string) string {
 	url := freeURL(s.t, "http")
 	dir := s.t.TempDir()
-	cmd := exec.Command(s.program, "grpc-proxy", "start", "--endpoints="+memberURL, "--listen-addr="+strings.TrimPrefix(url, "http://"), "--data-dir="+dir)
+	address := strings.TrimPrefix(url, "http://")
+	cmd := exec.Command(s.program, "grpc-proxy", "start", "--endpoints="+memberURL, "--listen-addr="+address, "--advertise-client-url="+address,
+		"--data-dir="+dir)
 	server.RunProgram(s.t, cmd, filepath.Join(dir, "proxy.log"))
 	s.proxy = cmd.Process
 	return url

@@ -125,11 +125,9 @@ func (p *play) regrantLease() {
 	lease := p.grant(3601)
 	s.put("leased", p.value(), clientv3.WithLease(lease))
 	p.settle()
-	end := p.beginAbsence("cut")
 	s.do(func(ctx context.Context) error { return errorOf(s.client.Revoke(ctx, lease)) })
 	s.grant(lease, 7200)
 	s.put("leased", p.value(), clientv3.WithLease(lease))
-	end()
 	p.settle()
 }
 
