@@ -233,14 +233,14 @@ func TestRestoreLeasesAndUsers(t *testing.T) {
 	require.NoError(t, m.Close())
 }
 
-// changesClock calls hook when WriteChanges reads the time. By then WriteChanges has chosen its revision.
+// changesClock calls hook when WriteChanges dates its change set. By then WriteChanges has chosen its revision.
 type changesClock struct {
 	clock.Real
 	hook func()
 }
 
 func (c changesClock) Now() time.Time {
-	if bytes.Contains(debug.Stack(), []byte(").WriteChanges(")) {
+	if stack := debug.Stack(); bytes.Contains(stack, []byte(").WriteChanges(")) && bytes.Contains(stack, []byte(").finishDating(")) {
 		c.hook()
 	}
 	return c.Real.Now()
