@@ -95,7 +95,8 @@ func TestErrorsMakeMirrorWaitLonger(t *testing.T) {
 
 // A power cut at any step of the move leaves the member's files in a marked directory, and the next start completes the move.
 func TestSetAsideSurvivesCrashes(t *testing.T) {
-	const from, to = "/data", "/data/earlier/1"
+	const from = "/data"
+	const to = "/data/earlier/1"
 	var crashes []*engine.MemFS
 	mem := engine.NewCrashableMem()
 	write := func(files engine.FS, dir, name string) error {

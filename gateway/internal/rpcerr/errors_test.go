@@ -44,6 +44,8 @@ var untranslatedErrors = map[string]string{
 	"peerapi.ErrUnderRepair":        "it ends a connection before any call",
 	"peer.ErrCertificate":           "only anonymous calls between members return it",
 	"member.ErrTooManyPurges":       "the Purge service gives it a code",
+	"member.ErrPurgeWhileCopying":   "the Purge service gives it a code",
+	"peer.ErrOldRelease":            "it ends a connection before any call",
 	"member.ErrCannotPermit":        "the service for repairs gives it a code",
 	"membership.ErrCannotPermit":    "it is member.ErrCannotPermit",
 	"raftlog.ErrBusy":               "the member tries to erase again",
