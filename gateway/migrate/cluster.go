@@ -100,7 +100,7 @@ type cluster struct {
 var errNoEndpoint = errors.New("no endpoint specified")
 
 // connect connects to one of e's URLs and logs in. The attempt number selects the URL, so that each retry goes to the
-// next member. The dial options are for tests.
+// next member.
 func connect(ctx context.Context, e Endpoint, attempt int, options ...grpc.DialOption) (*cluster, error) {
 	c, err := logIn(ctx, e, attempt, options)
 	for _, spare := range e.spare {

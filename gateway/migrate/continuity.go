@@ -14,6 +14,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 	"github.com/pebbledash/pebbledash/pkg/clock"
@@ -119,14 +120,28 @@ func (c *cluster) readBack(ctx context.Context, w witness) error {
 	return err
 }
 
+// oneCluster returns an interceptor that refuses the answers of any cluster but the first. Both gRPC and a proxy reconnect
+// without telling the caller.
+func oneCluster() grpc.UnaryClientInterceptor {
+	var first atomic.Uint64
+	return func(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, call grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		err := call(ctx, method, req, reply, conn, opts...)
+		r, hasHeader := reply.(interface{ GetHeader() *pb.ResponseHeader })
+		if err != nil || !hasHeader {
+			return err
+		}
+		if id := r.GetHeader().GetClusterId(); id != 0 && !first.CompareAndSwap(0, id) && first.Load() != id {
+			return errOtherSource
+		}
+		return nil
+	}
+}
+
 // checkSource returns the source's current header. It fails if the source is another cluster, or contradicts a witness.
 // isProven is false if the source has compacted too many of them.
 func (m *migration) checkSource(ctx context.Context, all []witness) (head *pb.ResponseHeader, isProven bool, err error) {
 	if head, err = m.src.head(ctx); err != nil {
 		return nil, false, err
-	}
-	if head.ClusterId != m.source.ClusterId {
-		return nil, false, errOtherSource
 	}
 	var hasPut, hasCompacted atomic.Bool
 	reads, ctx := errgroup.WithContext(ctx)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -151,7 +152,7 @@ func (m *migration) connectSource(ctx context.Context, n int) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, silenceTimeout)
 	defer cancel()
 	m.url = m.cfg.From.URLs[n%len(m.cfg.From.URLs)]
-	if m.src, err = connect(ctx, m.cfg.From, n); err != nil {
+	if m.src, err = connect(ctx, m.cfg.From, n, grpc.WithChainUnaryInterceptor(oneCluster())); err != nil {
 		return err
 	}
 	if m.src.age, err = m.src.findAge(ctx); err != nil {

@@ -1400,7 +1400,8 @@ func (x *PurgesRequest) GetAfterRevision() int64 {
 type PurgesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// purges is sorted by number. If the cluster has forgotten a purge, the next one has all keys.
-	Purges        []*Purge `protobuf:"bytes,1,rep,name=purges,proto3" json:"purges,omitempty"`
+	Purges        []*Purge                     `protobuf:"bytes,1,rep,name=purges,proto3" json:"purges,omitempty"`
+	Header        *etcdserverpb.ResponseHeader `protobuf:"bytes,2,opt,name=header,proto3" json:"header,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1438,6 +1439,13 @@ func (*PurgesResponse) Descriptor() ([]byte, []int) {
 func (x *PurgesResponse) GetPurges() []*Purge {
 	if x != nil {
 		return x.Purges
+	}
+	return nil
+}
+
+func (x *PurgesResponse) GetHeader() *etcdserverpb.ResponseHeader {
+	if x != nil {
+		return x.Header
 	}
 	return nil
 }
@@ -2168,9 +2176,10 @@ const file_gateway_migrationpb_migration_proto_rawDesc = "" +
 	"\rSightResponse\"Y\n" +
 	"\rPurgesRequest\x12!\n" +
 	"\fafter_number\x18\x01 \x01(\x03R\vafterNumber\x12%\n" +
-	"\x0eafter_revision\x18\x02 \x01(\x03R\rafterRevision\"E\n" +
+	"\x0eafter_revision\x18\x02 \x01(\x03R\rafterRevision\"{\n" +
 	"\x0ePurgesResponse\x123\n" +
-	"\x06purges\x18\x01 \x03(\v2\x1b.pebbledash.migration.PurgeR\x06purges\"m\n" +
+	"\x06purges\x18\x01 \x03(\v2\x1b.pebbledash.migration.PurgeR\x06purges\x124\n" +
+	"\x06header\x18\x02 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\"m\n" +
 	"\x05Purge\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x03R\x06number\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x120\n" +
@@ -2311,44 +2320,45 @@ var file_gateway_migrationpb_migration_proto_depIdxs = []int32{
 	33, // 11: pebbledash.migration.FinishResponse.header:type_name -> etcdserverpb.ResponseHeader
 	33, // 12: pebbledash.migration.AbortResponse.header:type_name -> etcdserverpb.ResponseHeader
 	23, // 13: pebbledash.migration.PurgesResponse.purges:type_name -> pebbledash.migration.Purge
-	24, // 14: pebbledash.migration.Purge.spans:type_name -> pebbledash.migration.Span
-	23, // 15: pebbledash.migration.FollowPurgeRequest.purge:type_name -> pebbledash.migration.Purge
-	1,  // 16: pebbledash.migration.StandbyStatus.state:type_name -> pebbledash.migration.StandbyStatus.State
-	2,  // 17: pebbledash.migration.StandbyStatus.source:type_name -> pebbledash.migration.Source
-	8,  // 18: pebbledash.migration.StandbyStatus.gaps:type_name -> pebbledash.migration.Gap
-	30, // 19: pebbledash.migration.StandbyStatus.comparison:type_name -> pebbledash.migration.Comparison
-	6,  // 20: pebbledash.migration.StandbyStatus.users:type_name -> pebbledash.migration.Users
-	3,  // 21: pebbledash.migration.Migration.Begin:input_type -> pebbledash.migration.BeginRequest
-	4,  // 22: pebbledash.migration.Migration.Status:input_type -> pebbledash.migration.StatusRequest
-	9,  // 23: pebbledash.migration.Migration.Mirror:input_type -> pebbledash.migration.MirrorRequest
-	7,  // 24: pebbledash.migration.Migration.ReplaceUsers:input_type -> pebbledash.migration.ReplaceUsersRequest
-	14, // 25: pebbledash.migration.Migration.Finish:input_type -> pebbledash.migration.FinishRequest
-	17, // 26: pebbledash.migration.Migration.Abort:input_type -> pebbledash.migration.AbortRequest
-	19, // 27: pebbledash.migration.Migration.Sight:input_type -> pebbledash.migration.SightRequest
-	21, // 28: pebbledash.migration.Migration.Purges:input_type -> pebbledash.migration.PurgesRequest
-	25, // 29: pebbledash.migration.Migration.FollowPurge:input_type -> pebbledash.migration.FollowPurgeRequest
-	27, // 30: pebbledash.migration.Standby.Status:input_type -> pebbledash.migration.StandbyStatusRequest
-	29, // 31: pebbledash.migration.Standby.Compare:input_type -> pebbledash.migration.CompareRequest
-	31, // 32: pebbledash.migration.Standby.Promote:input_type -> pebbledash.migration.PromoteRequest
-	32, // 33: pebbledash.migration.Standby.Reset:input_type -> pebbledash.migration.ResetRequest
-	5,  // 34: pebbledash.migration.Migration.Begin:output_type -> pebbledash.migration.StatusResponse
-	5,  // 35: pebbledash.migration.Migration.Status:output_type -> pebbledash.migration.StatusResponse
-	13, // 36: pebbledash.migration.Migration.Mirror:output_type -> pebbledash.migration.MirrorResponse
-	5,  // 37: pebbledash.migration.Migration.ReplaceUsers:output_type -> pebbledash.migration.StatusResponse
-	16, // 38: pebbledash.migration.Migration.Finish:output_type -> pebbledash.migration.FinishResponse
-	18, // 39: pebbledash.migration.Migration.Abort:output_type -> pebbledash.migration.AbortResponse
-	20, // 40: pebbledash.migration.Migration.Sight:output_type -> pebbledash.migration.SightResponse
-	22, // 41: pebbledash.migration.Migration.Purges:output_type -> pebbledash.migration.PurgesResponse
-	26, // 42: pebbledash.migration.Migration.FollowPurge:output_type -> pebbledash.migration.FollowPurgeResponse
-	28, // 43: pebbledash.migration.Standby.Status:output_type -> pebbledash.migration.StandbyStatus
-	30, // 44: pebbledash.migration.Standby.Compare:output_type -> pebbledash.migration.Comparison
-	28, // 45: pebbledash.migration.Standby.Promote:output_type -> pebbledash.migration.StandbyStatus
-	28, // 46: pebbledash.migration.Standby.Reset:output_type -> pebbledash.migration.StandbyStatus
-	34, // [34:47] is the sub-list for method output_type
-	21, // [21:34] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	33, // 14: pebbledash.migration.PurgesResponse.header:type_name -> etcdserverpb.ResponseHeader
+	24, // 15: pebbledash.migration.Purge.spans:type_name -> pebbledash.migration.Span
+	23, // 16: pebbledash.migration.FollowPurgeRequest.purge:type_name -> pebbledash.migration.Purge
+	1,  // 17: pebbledash.migration.StandbyStatus.state:type_name -> pebbledash.migration.StandbyStatus.State
+	2,  // 18: pebbledash.migration.StandbyStatus.source:type_name -> pebbledash.migration.Source
+	8,  // 19: pebbledash.migration.StandbyStatus.gaps:type_name -> pebbledash.migration.Gap
+	30, // 20: pebbledash.migration.StandbyStatus.comparison:type_name -> pebbledash.migration.Comparison
+	6,  // 21: pebbledash.migration.StandbyStatus.users:type_name -> pebbledash.migration.Users
+	3,  // 22: pebbledash.migration.Migration.Begin:input_type -> pebbledash.migration.BeginRequest
+	4,  // 23: pebbledash.migration.Migration.Status:input_type -> pebbledash.migration.StatusRequest
+	9,  // 24: pebbledash.migration.Migration.Mirror:input_type -> pebbledash.migration.MirrorRequest
+	7,  // 25: pebbledash.migration.Migration.ReplaceUsers:input_type -> pebbledash.migration.ReplaceUsersRequest
+	14, // 26: pebbledash.migration.Migration.Finish:input_type -> pebbledash.migration.FinishRequest
+	17, // 27: pebbledash.migration.Migration.Abort:input_type -> pebbledash.migration.AbortRequest
+	19, // 28: pebbledash.migration.Migration.Sight:input_type -> pebbledash.migration.SightRequest
+	21, // 29: pebbledash.migration.Migration.Purges:input_type -> pebbledash.migration.PurgesRequest
+	25, // 30: pebbledash.migration.Migration.FollowPurge:input_type -> pebbledash.migration.FollowPurgeRequest
+	27, // 31: pebbledash.migration.Standby.Status:input_type -> pebbledash.migration.StandbyStatusRequest
+	29, // 32: pebbledash.migration.Standby.Compare:input_type -> pebbledash.migration.CompareRequest
+	31, // 33: pebbledash.migration.Standby.Promote:input_type -> pebbledash.migration.PromoteRequest
+	32, // 34: pebbledash.migration.Standby.Reset:input_type -> pebbledash.migration.ResetRequest
+	5,  // 35: pebbledash.migration.Migration.Begin:output_type -> pebbledash.migration.StatusResponse
+	5,  // 36: pebbledash.migration.Migration.Status:output_type -> pebbledash.migration.StatusResponse
+	13, // 37: pebbledash.migration.Migration.Mirror:output_type -> pebbledash.migration.MirrorResponse
+	5,  // 38: pebbledash.migration.Migration.ReplaceUsers:output_type -> pebbledash.migration.StatusResponse
+	16, // 39: pebbledash.migration.Migration.Finish:output_type -> pebbledash.migration.FinishResponse
+	18, // 40: pebbledash.migration.Migration.Abort:output_type -> pebbledash.migration.AbortResponse
+	20, // 41: pebbledash.migration.Migration.Sight:output_type -> pebbledash.migration.SightResponse
+	22, // 42: pebbledash.migration.Migration.Purges:output_type -> pebbledash.migration.PurgesResponse
+	26, // 43: pebbledash.migration.Migration.FollowPurge:output_type -> pebbledash.migration.FollowPurgeResponse
+	28, // 44: pebbledash.migration.Standby.Status:output_type -> pebbledash.migration.StandbyStatus
+	30, // 45: pebbledash.migration.Standby.Compare:output_type -> pebbledash.migration.Comparison
+	28, // 46: pebbledash.migration.Standby.Promote:output_type -> pebbledash.migration.StandbyStatus
+	28, // 47: pebbledash.migration.Standby.Reset:output_type -> pebbledash.migration.StandbyStatus
+	35, // [35:48] is the sub-list for method output_type
+	22, // [22:35] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_gateway_migrationpb_migration_proto_init() }

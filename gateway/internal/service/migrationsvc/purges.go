@@ -31,7 +31,7 @@ func (s *Server) Purges(ctx context.Context, r *migrationpb.PurgesRequest) (*mig
 	if err != nil {
 		return nil, rpcerr.ToGRPC(err)
 	}
-	resp := &migrationpb.PurgesResponse{}
+	resp := &migrationpb.PurgesResponse{Header: s.Header(0)}
 	for _, one := range all {
 		if one.Revision <= r.AfterRevision {
 			continue
