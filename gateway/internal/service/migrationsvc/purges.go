@@ -51,10 +51,10 @@ func (s *Server) FollowPurge(ctx context.Context, r *migrationpb.FollowPurgeRequ
 	for _, span := range r.Purge.GetSpans() {
 		of.Spans = append(of.Spans, mvcc.Span{Key: span.GetKey(), End: span.GetEnd()})
 	}
-	if of.Number <= 0 || of.Revision <= 0 || len(of.Spans) == 0 {
-		return nil, status.Error(codes.InvalidArgument, "pebbledash: a purge needs a number, a revision and keys")
-	}
 	err := s.withMigrationRecords(ctx, func(ctx context.Context, m migrations) error {
+		if of.Number <= 0 || of.Revision <= 0 || len(of.Spans) == 0 {
+			return status.Error(codes.InvalidArgument, "pebbledash: a purge needs a number, a revision and keys")
+		}
 		if err := m.checkSource(r.ClusterId); err != nil {
 			return err
 		}

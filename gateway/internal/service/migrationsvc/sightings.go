@@ -19,11 +19,11 @@ type SightingStore interface {
 
 // Sight notes the revision that the source had a moment ago.
 func (s *Server) Sight(ctx context.Context, r *migrationpb.SightRequest) (*migrationpb.SightResponse, error) {
-	if r.Revision < mvcc.FirstRevision || r.AgeNs < 0 {
-		return nil, status.Error(codes.InvalidArgument, "pebbledash: a sighting needs a positive revision, and an age that is not negative")
-	}
 	began := s.Clock.Now()
 	err := s.withMigrationRecords(ctx, func(ctx context.Context, m migrations) error {
+		if r.Revision < mvcc.FirstRevision || r.AgeNs < 0 {
+			return status.Error(codes.InvalidArgument, "pebbledash: a sighting needs a positive revision, and an age that is not negative")
+		}
 		if err := m.checkSource(r.ClusterId); err != nil {
 			return err
 		}
