@@ -24,6 +24,7 @@ type testCopy struct {
 }
 
 func newTestCopy(t *testing.T) *testCopy {
+	t.Helper()
 	d := parttest.Open(t, revline.Config{})
 	d.WriteRecords(MigrationTable, row(MigrationOn, "{}"))
 	c := &testCopy{t: t, clock: clock.NewManual(time.Unix(1_800_000_000, 0)), newest: mvcc.Moment{Revision: mvcc.FirstRevision}}

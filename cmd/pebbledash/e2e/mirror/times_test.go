@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 	"github.com/pebbledash/pebbledash/pkg/testing/server/subprocess"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -24,8 +25,8 @@ const (
 
 // nextMillisecond returns a time that is later than all before the call, and earlier than all after it.
 func nextMillisecond() time.Time {
-	at := time.Now().Truncate(time.Millisecond).Add(time.Millisecond)
-	<-time.After(time.Until(at.Add(time.Millisecond)))
+	at := clock.Real{}.Now().Truncate(time.Millisecond).Add(time.Millisecond)
+	<-clock.Real{}.After(time.Until(at.Add(time.Millisecond)))
 	return at
 }
 
