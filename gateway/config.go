@@ -92,8 +92,6 @@ type Config struct {
 	Planes *route.Planes
 	// PlaneQuotas enforces the quotas of control planes. It may be nil.
 	PlaneQuotas PlaneQuotas
-	// HoldsFormat tells the clients of the Quotas service that the member runs with --hold-format.
-	HoldsFormat bool
 	// Purger serves the Purge service. It may be nil.
 	Purger Purger
 	// PermitRepair serves the Repairs service. It may be nil.

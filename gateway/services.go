@@ -1,10 +1,11 @@
 package gateway
 
 import (
+	"math/rand/v2"
+
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
-	"math/rand/v2"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 	"github.com/pebbledash/pebbledash/gateway/electionpb"
@@ -66,7 +67,7 @@ func (s *Server) registerServices() {
 		historypb.RegisterHistoryServer(g, s.history)
 		historypb.RegisterControlPlanesServer(g, &planesvc.ControlPlanesServer{Base: &s.Base, Planes: s.cfg.Planes, Routes: s.cfg.Routes})
 		historypb.RegisterQuotasServer(g, &planesvc.QuotasServer{
-			Base: &s.Base, Store: s.store, PlaneQuotas: s.cfg.PlaneQuotas, HoldsFormat: s.cfg.HoldsFormat,
+			Base: &s.Base, Store: s.store, PlaneQuotas: s.cfg.PlaneQuotas,
 		})
 		historypb.RegisterPurgeServer(g, &historysvc.PurgeServer{Base: &s.Base, Store: s.store, Mirror: s.cfg.Mirror, Purger: s.cfg.Purger})
 		searchpb.RegisterSearchServer(g, s.search)

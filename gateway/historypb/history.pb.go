@@ -1198,9 +1198,7 @@ func (*ListQuotasRequest) Descriptor() ([]byte, []int) {
 type ListQuotasResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// quotas has the default, and each control plane that has keys or a quota of its own, sorted by prefix.
-	Quotas []*Quota `protobuf:"bytes,1,rep,name=quotas,proto3" json:"quotas,omitempty"`
-	// holds_format is set if this member runs with --hold-format, so that an older release may follow it.
-	HoldsFormat   bool `protobuf:"varint,2,opt,name=holds_format,json=holdsFormat,proto3" json:"holds_format,omitempty"`
+	Quotas        []*Quota `protobuf:"bytes,1,rep,name=quotas,proto3" json:"quotas,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1240,13 +1238,6 @@ func (x *ListQuotasResponse) GetQuotas() []*Quota {
 		return x.Quotas
 	}
 	return nil
-}
-
-func (x *ListQuotasResponse) GetHoldsFormat() bool {
-	if x != nil {
-		return x.HoldsFormat
-	}
-	return false
 }
 
 type Quota struct {
@@ -1524,10 +1515,9 @@ const file_gateway_historypb_history_proto_rawDesc = "" +
 	"\bfinished\x18\x02 \x01(\x03R\bfinished\x12\x18\n" +
 	"\aproblem\x18\x03 \x01(\tR\aproblem\x12\x18\n" +
 	"\achecked\x18\x04 \x01(\bR\achecked\"\x13\n" +
-	"\x11ListQuotasRequest\"m\n" +
+	"\x11ListQuotasRequest\"P\n" +
 	"\x12ListQuotasResponse\x124\n" +
-	"\x06quotas\x18\x01 \x03(\v2\x1c.pebbledash.history.v1.QuotaR\x06quotas\x12!\n" +
-	"\fholds_format\x18\x02 \x01(\bR\vholdsFormat\"\xa3\x01\n" +
+	"\x06quotas\x18\x01 \x03(\v2\x1c.pebbledash.history.v1.QuotaR\x06quotasJ\x04\b\x02\x10\x03\"\xa3\x01\n" +
 	"\x05Quota\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x1f\n" +
 	"\vquota_bytes\x18\x02 \x01(\x03R\n" +

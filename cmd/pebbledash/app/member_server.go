@@ -288,7 +288,6 @@ func (s *memberServer) gatewayConfig(ver string, limits *admission.Limiter, toke
 		Hub:                   s.hub,
 		Planes:                s.planes,
 		PlaneQuotas:           s.meter,
-		HoldsFormat:           c.HoldFormat,
 		Purger:                s.member,
 		PermitRepair:          s.member.PermitRepair,
 		Mirror:                env.gatewayMirror(),

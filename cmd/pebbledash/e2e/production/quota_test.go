@@ -12,9 +12,9 @@ import (
 )
 
 // startAboveFlagQuota starts a member whose control plane /a fits only its stored quota.
-func startAboveFlagQuota(t *testing.T, args ...string) *member {
+func startAboveFlagQuota(t *testing.T) *member {
 	t.Helper()
-	m := start(t, append(args, "--etcd-prefix=/*", "--control-plane-quota-bytes=100k")...)
+	m := start(t, "--etcd-prefix=/*", "--control-plane-quota-bytes=100k")
 	m.addPlane("/a")
 	m.run("quota", "set", "/a", "1Mi")
 	m.put("/a/pods/n/p", strings.Repeat("v", 200_000))
@@ -33,14 +33,6 @@ func TestQuotaFallsBelowSizeOnlyByForce(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, out, `run "pebbledash quota set /a SIZE"`)
 	m.awaitLog("The quota is below the size of /a")
-}
-
-func TestQuotaDuringTrialOfUpgrade(t *testing.T) {
-	t.Parallel()
-	m := startAboveFlagQuota(t, "--hold-format")
-	out, err := m.try("quota", "set", "/a", "2Mi")
-	require.NoError(t, err)
-	require.Contains(t, out, "--control-plane-quota-bytes=100000,/a#2097152\n")
 }
 
 func TestRestoresKeepStoredQuotas(t *testing.T) {

@@ -35,9 +35,8 @@ type QuotasServer struct {
 	*service.Base
 	historypb.UnsafeQuotasServer
 	Store Store
-	// See gateway.Config for these settings.
+	// See gateway.Config for this setting.
 	PlaneQuotas QuotaMeter
-	HoldsFormat bool
 }
 
 // latest checks the caller's permission, and returns the current table of quotas.
@@ -60,7 +59,7 @@ func (s *QuotasServer) List(ctx context.Context, _ *historypb.ListQuotasRequest)
 	if err := s.PlaneQuotas.Reload(s.Store.Records); err != nil {
 		return nil, rpcerr.ToGRPC(err)
 	}
-	return &historypb.ListQuotasResponse{Quotas: s.PlaneQuotas.Quotas(), HoldsFormat: s.HoldsFormat}, nil
+	return &historypb.ListQuotasResponse{Quotas: s.PlaneQuotas.Quotas()}, nil
 }
 
 // Set stores or removes a quota.
