@@ -29,6 +29,8 @@ type object struct {
 	mu          sync.Mutex
 	updates     int
 	modRevision int64
+	// unsureWrites counts the writes that have failed, and may take effect nevertheless.
+	unsureWrites int
 }
 
 // NewResource returns a client for a resource of the corpus. conns has a connection to each member.
@@ -71,16 +73,25 @@ func (r *Resource) Write(ctx context.Context, request int) error {
 	o := &r.objects[request%Objects]
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	answer, err := r.member(request).Txn(ctx, requests.Update(r.key(request), o.modRevision, r.population.Value(request%Objects, o.updates)))
-	if err != nil {
-		return err
+	for {
+		answer, err := r.member(request).Txn(ctx, requests.Update(r.key(request), o.modRevision, r.population.Value(request%Objects, o.updates)))
+		if err != nil {
+			o.unsureWrites++
+			return err
+		}
+		if answer.Succeeded {
+			o.modRevision = answer.Header.Revision
+			o.unsureWrites = 0
+			o.updates++
+			return nil
+		}
+		current := answer.Responses[0].GetResponseRange().GetKvs()
+		if o.unsureWrites == 0 || len(current) == 0 {
+			return fmt.Errorf("unexpected conflict on key %s", r.key(request))
+		}
+		o.unsureWrites--
+		o.modRevision = current[0].ModRevision
 	}
-	if !answer.Succeeded {
-		return fmt.Errorf("unexpected conflict on key %s", r.key(request))
-	}
-	o.modRevision = answer.Header.Revision
-	o.updates++
-	return nil
 }
 
 // Read is a linearizable read of an object. REQUIRES: the object has been written.
