@@ -89,12 +89,12 @@ build_etcd() {
 
 # build_kwok NAME OUT
 #
-# With this project's versions of all libraries, so that Go's cache has most packages.
+# With kwok's own versions of all libraries. It cannot list nodes with client-go v0.38.
 #
 # REQUIRES: the kwok lock, for the module.
 build_kwok() {
 	local module=$cache/kwok-module main=sigs.k8s.io/kwok/cmd/kwok
-	mkdir -p "$module" && cp "$here"/../../go.{mod,sum} "$module" || return
+	rm -rf "$module" && mkdir "$module" && go -C "$module" mod init kwok || return
 	go get -C "$module" "$main@$kwok_version" || return
 	CGO_ENABLED=1 GOFLAGS=${DEV_GOFLAGS-} GOGC=400 go build -C "$module" -buildvcs=false -ldflags=-s -o "$2" "$main" || return
 	rm -rf "$module"
