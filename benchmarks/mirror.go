@@ -109,12 +109,15 @@ func (r *mirrorRun) run(ctx context.Context) error {
 		{"defragmentation", r.defragment},
 		{"defragmentation in snapshot save 1", r.defragmentInSave},
 		{"defragmentation in first copy", r.defragmentInCopy},
+		{"defragmentation in download", r.defragmentInDownload},
 		{"defragmentation in snapshot save 2", r.defragmentInSave},
 	} {
 		var err error
-		if step.name == "" {
+		switch {
+		case r.isDefragOnly && step.name != "nothing" && !strings.HasPrefix(step.name, "defragmentation in"):
+		case step.name == "":
 			err = step.fn(ctx)
-		} else {
+		default:
 			err = r.measureSource(ctx, step.name, step.fn)
 		}
 		if err != nil {
@@ -236,8 +239,32 @@ func (r *mirrorRun) defragmentInCopy(ctx context.Context) error {
 	if err := r.startMirror(ctx); err != nil {
 		return err
 	}
-	incoming := filepath.Join(r.dir, "data", "incoming")
-	return errors.Join(afterDownloadBegins(ctx, incoming, func() error { return r.defragment(ctx) }), r.endMirror())
+	return errors.Join(afterDownloadBegins(ctx, r.incomingDir(), func() error { return r.defragment(ctx) }), r.endMirror())
+}
+
+func (r *mirrorRun) incomingDir() string { return filepath.Join(r.dir, "data", "incoming") }
+
+// defragmentInDownload kills the mirror once it has the snapshot. The replay would share the source's processors and disk.
+func (r *mirrorRun) defragmentInDownload(ctx context.Context) error {
+	if err := r.startMirror(ctx); err != nil {
+		return err
+	}
+	both, ctx := errgroup.WithContext(ctx)
+	both.Go(func() error {
+		return afterDownloadBegins(ctx, r.incomingDir(), func() error { return r.defragment(ctx) })
+	})
+	both.Go(func() error {
+		for began := time.Now(); ; {
+			if whole, err := filepath.Glob(filepath.Join(r.incomingDir(), "*.db")); err != nil || len(whole) > 0 {
+				fmt.Fprintf(r.progress, "    the download took %.1f s\n", time.Since(began).Seconds())
+				return errors.Join(err, r.mirror.Kill())
+			}
+			if err := errors.Join(r.mirror.CheckRunning(), openloop.Sleep(ctx, copyPollInterval)); err != nil {
+				return err
+			}
+		}
+	})
+	return errors.Join(both.Wait(), r.endMirror())
 }
 
 // measureSource measures the source and its clients while fn runs.

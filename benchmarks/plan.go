@@ -48,6 +48,8 @@ type plan struct {
 	value int64
 	// scatter is set if the keys are written in random order.
 	scatter bool
+	// isDefragOnly leaves out the other rows of the mode "mirror-copy".
+	isDefragOnly bool
 	// keys is the maximum number of keys in the modes "pods", "capacity", "bulk" and "mirror-copy".
 	keys int
 	// minKeys is the number of keys that the mode "bulk" starts with.
@@ -177,6 +179,7 @@ func (p *plan) checkModeFlags(defaults *plan, mode string) error {
 		{"ways", defaults.deleteMethods != nil, p.deleteMethods != nil},
 		{"share", defaults.shares != nil, p.shares != nil},
 		{"encrypted", defaults.shares != nil, defaults.shares != nil || p.isEncrypted},
+		{"defragmentations", mode == copyMode, mode == copyMode || p.isDefragOnly},
 		{"kills", defaults.kills > 0, p.kills > 0},
 		{"revisions", defaults.revisions > 0, p.revisions > 0},
 		{"puts", defaults.puts > 0, p.puts > 0},
@@ -236,6 +239,7 @@ func (p *plan) addFlags(flags *flag.FlagSet) {
 	flags.Int64Var(&p.value, "value", p.value, "the bytes of each value for backup")
 	flags.BoolVar(&p.scatter, "scatter", p.scatter, "put the keys for backup in random order")
 	flags.IntVar(&p.keys, "keys", p.keys, "the greatest number of keys in pods, capacity, bulk and mirror-copy")
+	flags.BoolVar(&p.isDefragOnly, "defragmentations", false, "in mirror-copy, measure only the defragmentations during a snapshot")
 	flags.IntVar(&p.minKeys, "least-keys", p.minKeys, "the number of keys in the first step of bulk; each further step has ten times as many")
 	flags.Func("ways", "`names` of ways in which bulk deletes keys, of "+workload.NamesOf(allDeleteMethods, deleteMethod.flag), func(s string) (err error) {
 		p.deleteMethods, err = workload.Pick("way", allDeleteMethods, deleteMethod.flag, s)
