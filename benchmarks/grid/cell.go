@@ -92,6 +92,8 @@ type cell struct {
 	isLong bool
 	// writers overrides defaultWriters, unless it is 0.
 	writers int
+	// isolation is set for the cells of -isolation.
+	isolation isolation
 }
 
 // threeMemberSample names the cells that also run with three members. It has every disk, kind of values and load.
@@ -101,6 +103,9 @@ var threeMemberSample = []string{
 }
 
 func (c cell) String() string {
+	if c.isIsolation() {
+		return c.isolation.name
+	}
 	name := fmt.Sprintf("%s/%s/%s", c.disk.name, c.values.name, c.load)
 	if c.members > 1 {
 		name += fmt.Sprint("/x", c.members)

@@ -28,7 +28,7 @@ func mustPlan(t *testing.T, args ...string) *plan {
 
 func TestPlan(t *testing.T) {
 	p := mustPlan(t, "-args=--b")
-	require.Equal(t, []store{{"etcd", "/etcd", []string{}, false}, {"new", "/new", []string{"--a", "--b"}, false}}, p.stores)
+	require.Equal(t, []store{{name: "etcd", binary: "/etcd", args: []string{}}, {name: "new", binary: "/new", args: []string{"--a", "--b"}}}, p.stores)
 	require.True(t, p.isJudged())
 	require.Len(t, p.cells, 60+len(threeMemberSample))
 	require.Len(t, mustPlan(t, "-cells=/x3").cells, len(threeMemberSample))
@@ -36,7 +36,7 @@ func TestPlan(t *testing.T) {
 
 	p = mustPlan(t, "-disks=600iops+60MBps+2ms", "-values=12KB", "-loads=burst", "-members=3")
 	limits := disk{"600iops+60MBps+2ms", 600, 60e6, 2 * time.Millisecond}
-	require.Equal(t, []cell{{limits, values{"12KB", 12000}, burst, 3, false, 0}}, p.cells)
+	require.Equal(t, []cell{{disk: limits, values: values{"12KB", 12000}, load: burst, members: 3}}, p.cells)
 	require.Equal(t, 6250, p.cells[0].burstWrites(p.measure))
 
 	for _, bad := range []string{
@@ -85,7 +85,7 @@ func TestLongPlan(t *testing.T) {
 	p := mustPlan(t, "-long", "-before=/old", "-args=--b")
 	require.Equal(t, longMeasure, p.measure)
 	require.Len(t, p.cells, 6)
-	require.Equal(t, store{earlierStore, "/old", []string{}, true}, p.stores[2])
+	require.Equal(t, store{name: earlierStore, binary: "/old", args: []string{}, isEarlier: true}, p.stores[2])
 
 	p = mustPlan(t, "-long", "-measure=5s", "-cells=/x3")
 	require.Equal(t, 5*time.Second, p.measure)
@@ -120,7 +120,7 @@ func TestStoresOfLongCellRunTogether(t *testing.T) {
 	var started sync.WaitGroup
 	started.Add(len(p.stores))
 	var out strings.Builder
-	results, err := measureLongCell(p, p.cells[0], newTable(&out, p), func(s store) (figures, error) {
+	results, err := measureOnce(p, p.cells[0], newTable(&out, p), func(s store) (figures, error) {
 		started.Done()
 		started.Wait()
 		return figures{slowestResource: s.name}, nil
@@ -160,10 +160,10 @@ func TestFailedQuietCallIsSlow(t *testing.T) {
 	from := time.Unix(100, 0)
 	to := from.Add(time.Second)
 	calls := []quietCall{
-		{"leases", from.Add(-1), time.Hour, "early"},
-		{"leases", from, time.Second, ""},
-		{"pods", to, time.Millisecond, "refused"},
-		{"nodes", to.Add(1), time.Hour, ""},
+		{Resource: "leases", Due: from.Add(-1), Latency: time.Hour, Error: "early"},
+		{Resource: "leases", Due: from, Latency: time.Second},
+		{Resource: "pods", Due: to, Latency: time.Millisecond, Error: "refused"},
+		{Resource: "nodes", Due: to.Add(1), Latency: time.Hour},
 	}
 	want := quietResult{
 		slowest: "pods", p99: requestTimeout, median: requestTimeout, leaseMedian: time.Second, leaseP99: time.Second,

@@ -44,6 +44,8 @@ func parseLoad(name string) (load, error) {
 func loadSource(c cell) (objectSource, error) {
 	prefix := corpus.Pods
 	switch {
+	case c.isIsolation():
+		prefix = c.isolation.prefix
 	case c.load == storm:
 		prefix = corpus.CustomResource
 	case c.values.randomBytes > 0:

@@ -5,6 +5,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"errors"
 	"math"
 	"sync"
 	"time"
@@ -119,6 +120,27 @@ func attend(ctx context.Context, cluster process.Cluster, interval time.Duration
 		f.peakBudgetBytes = math.NaN()
 	}
 	return f, err
+}
+
+// startCompactions compacts a store at each interval, until the caller calls stop.
+func startCompactions(ctx context.Context, cluster process.Cluster, interval time.Duration) (stop func(), err error) {
+	conn, err := cluster[0].Dial()
+	if err != nil {
+		return nil, err
+	}
+	a := &attendant{cluster: cluster, kv: pb.NewKVClient(conn)}
+	first, err := a.revision(ctx)
+	if err != nil {
+		return nil, errors.Join(err, conn.Close())
+	}
+	compacting, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() { a.compact(compacting, first, interval) })
+	return func() {
+		cancel()
+		running.Wait()
+		_ = conn.Close()
+	}, nil
 }
 
 // revision returns the revision that the first member has applied.

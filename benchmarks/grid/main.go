@@ -14,6 +14,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -25,8 +26,8 @@ import (
 func main() {
 	var err error
 	switch args := os.Args[1:]; {
-	case len(args) == 4 && args[0] == quietCommand:
-		err = runQuietClients(load(args[1]), endpoints{args[2], strings.Split(args[3], ",")}, os.Stdin, os.Stdout)
+	case len(args) == 5 && args[0] == quietCommand:
+		err = runQuietClients(load(args[1]), args[2] == "true", endpoints{args[3], strings.Split(args[4], ",")}, os.Stdin, os.Stdout)
 	case len(args) == 3 && args[0] == slowSyncCommand:
 		err = serveSlowSyncs(args[1], args[2])
 	default:
@@ -50,6 +51,11 @@ func runGrid(ctx context.Context, args []string, stdout io.Writer) error {
 	if os.Geteuid() != 0 {
 		return errors.New("only root can mount and limit the disks")
 	}
+	if p.keep != "" {
+		if err := os.MkdirAll(p.keep, 0o755); err != nil {
+			return err
+		}
+	}
 	a, err := describe(ctx, p, args)
 	if err != nil {
 		return err
@@ -60,14 +66,7 @@ func runGrid(ctx context.Context, args []string, stdout io.Writer) error {
 	var results bytes.Buffer
 	out := io.MultiWriter(&results, stdout)
 	comparisons, err := measureCells(ctx, p, newTable(out, p))
-	misses := 0
-	for i, s := range p.stores {
-		if p.isJudged() && i > 0 && len(comparisons[i]) > 0 {
-			if n := writeSummary(out, s.name, comparisons[i]); !s.isEarlier {
-				misses += n
-			}
-		}
-	}
+	misses := writeSummaries(out, p, comparisons)
 	if err != nil {
 		return err
 	}
@@ -82,13 +81,46 @@ func runGrid(ctx context.Context, args []string, stdout io.Writer) error {
 	return nil
 }
 
+// writeSummaries prints the summary of each store that gets a verdict. It returns the misses that fail the grid.
+func writeSummaries(out io.Writer, p *plan, comparisons [][]comparison) (misses int) {
+	var split, earlier []comparison
+	for i, s := range p.stores {
+		if s.isSplit {
+			split = comparisons[i]
+		} else if s.isEarlier {
+			earlier = comparisons[i]
+		}
+	}
+	for i, s := range p.stores {
+		switch {
+		case !p.hasVerdict(i) || len(comparisons[i]) == 0:
+		case p.isIsolation && s.isEarlier:
+			writeIsolationSummary(out, s.name, comparisons[i], split, nil)
+		case p.isIsolation:
+			misses += writeIsolationSummary(out, s.name, comparisons[i], split, earlier)
+		case s.isEarlier:
+			writeSummary(out, s.name, comparisons[i])
+		default:
+			misses += writeSummary(out, s.name, comparisons[i])
+		}
+	}
+	return misses
+}
+
 // measureCells returns each store's comparisons with the first store. After an error it returns the finished cells.
 func measureCells(ctx context.Context, p *plan, t *table) ([][]comparison, error) {
 	results := make([][]figures, len(p.cells))
 	group, running := errgroup.WithContext(ctx)
 	group.SetLimit(p.parallel)
+	var machineMu sync.RWMutex // A cell that measures the processors holds it alone.
 	for i, c := range p.cells {
+		lock := machineMu.RLocker()
+		if c.measuresProcessors() {
+			lock = &machineMu
+		}
+		lock.Lock()
 		group.Go(func() error {
+			defer lock.Unlock()
 			source, err := loadSource(c)
 			if err := errors.Join(err, running.Err()); err != nil {
 				return err
@@ -96,8 +128,8 @@ func measureCells(ctx context.Context, p *plan, t *table) ([][]comparison, error
 			measure := func(s store) (figures, error) {
 				return (&run{plan: p, cell: c, store: s, source: source}).execute(running)
 			}
-			if c.isLong {
-				results[i], err = measureLongCell(p, c, t, measure)
+			if c.isLong || c.isIsolation() {
+				results[i], err = measureOnce(p, c, t, measure)
 			} else {
 				results[i], err = measureCell(p, c, t, measure)
 			}
@@ -114,10 +146,13 @@ func measureCells(ctx context.Context, p *plan, t *table) ([][]comparison, error
 	return comparisons, cmp.Or(context.Cause(ctx), err)
 }
 
-// measureLongCell measures all stores at the same time, once. They have their own disks, which are their limit.
-func measureLongCell(p *plan, c cell, t *table, measure func(store) (figures, error)) ([]figures, error) {
+// measureOnce measures each store once. The stores run at the same time if their own disks are their limit.
+func measureOnce(p *plan, c cell, t *table, measure func(store) (figures, error)) ([]figures, error) {
 	results := make([]figures, len(p.stores))
 	var group errgroup.Group
+	if c.measuresProcessors() {
+		group.SetLimit(1)
+	}
 	for i, s := range p.stores {
 		group.Go(func() (err error) {
 			if results[i], err = measure(s); err != nil {
@@ -130,7 +165,7 @@ func measureLongCell(p *plan, c cell, t *table, measure func(store) (figures, er
 		return nil, err
 	}
 	for i, s := range p.stores {
-		if err := t.row(comparison{c, results[i], results[0]}, s.name, "", i > 0, p.isJudged() && i > 0); err != nil {
+		if err := t.row(comparison{c, results[i], results[0]}, s.name, "", i > 0, p.hasVerdict(i) && !c.measuresProcessors()); err != nil {
 			return nil, err
 		}
 	}
@@ -150,7 +185,7 @@ func measureCell(p *plan, c cell, t *table, measure func(store) (figures, error)
 			}
 			runs[i] = append(runs[i], f)
 			result := comparison{c, f, runs[0][round]}
-			isJudged := p.isJudged() && i > 0
+			isJudged := p.hasVerdict(i)
 			if err := t.row(result, s.name, fmt.Sprint(round+1), i > 0, isJudged); err != nil {
 				return nil, err
 			}
@@ -208,7 +243,14 @@ func describe(ctx context.Context, p *plan, args []string) (*about.About, error)
 			a.Add("disk "+c.disk.name, "%s", strings.Join(limits, ", "))
 		}
 	}
-	a.Add("measured", "%v of load after a prefill of %d MiB", p.measure, p.prefillMiB)
+	if p.isIsolation {
+		for _, c := range p.cells {
+			a.Add("cell "+c.String(), "%s", describeIsolation(c, p.writersIn(c)))
+		}
+		a.Add("measured", "from %v into the storm, after a prefill of %d MiB; on limited disks all stores at once", stormOnset, p.prefillMiB)
+	} else {
+		a.Add("measured", "%v of load after a prefill of %d MiB", p.measure, p.prefillMiB)
+	}
 	if p.isLong {
 		a.Add("long cells", "all stores at once; a compaction every %v; the end is the last %v", p.measure/compactionIntervals, p.measure/endFraction)
 	}
@@ -216,7 +258,7 @@ func describe(ctx context.Context, p *plan, args []string) (*about.About, error)
 	return a, nil
 }
 
-// save writes the description and the results to a file, if the plan asks for that.
+// save writes the description and the results to a file, if the plan asks for that. It replaces the earlier results.
 func save(p *plan, a *about.About, results []byte, out io.Writer) error {
 	if p.save == "" {
 		return nil
@@ -232,8 +274,10 @@ func save(p *plan, a *about.About, results []byte, out io.Writer) error {
 	name := "grid"
 	if p.isLong {
 		name = "long-grid"
+	} else if p.isIsolation {
+		name = "isolation-grid"
 	}
-	path := filepath.Join(p.save, fmt.Sprintf("%s-%s-%s.txt", a.Began.Format("2006-01-02-1504"), p.commit, name))
+	path := filepath.Join(p.save, name+".txt")
 	fmt.Fprintln(out, "kept in", path)
 	return os.WriteFile(path, text.Bytes(), 0o644)
 }

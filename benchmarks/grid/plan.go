@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"flag"
 	"fmt"
@@ -20,6 +21,9 @@ const referenceStore = "etcd"
 // earlierStore is the name of the store of -before. Its misses are shown, but do not fail the grid.
 const earlierStore = "before"
 
+// splitStore is the name of split etcds, which take part in the isolation cells.
+const splitStore = "split"
+
 // store is a server's program and its flags.
 type store struct {
 	name   string
@@ -27,6 +31,8 @@ type store struct {
 	args   []string
 	// isEarlier is set for the store of -before.
 	isEarlier bool
+	// isSplit is set for splitStore. It has one cluster for the load, and one for the quiet resources.
+	isSplit bool
 }
 
 // plan holds the settings of one invocation.
@@ -43,6 +49,8 @@ type plan struct {
 	repeat bool
 	// isLong selects the long cells. The stores of such a cell run at the same time.
 	isLong bool
+	// isIsolation selects the isolation cells.
+	isIsolation bool
 	// parallel is the number of cells that run at the same time.
 	parallel int
 
@@ -55,6 +63,12 @@ type plan struct {
 // isJudged reports whether the cells get a verdict.
 func (p *plan) isJudged() bool { return len(p.stores) > 1 && p.stores[0].name == referenceStore }
 
+// hasVerdict reports whether the i-th store gets a verdict.
+func (p *plan) hasVerdict(i int) bool { return p.isJudged() && i > 0 && !p.stores[i].isSplit }
+
+// writersIn returns the number of requests that a cell's load keeps in flight.
+func (p *plan) writersIn(c cell) int { return cmp.Or(p.writers, c.writers, defaultWriters[c.load]) }
+
 func parsePlan(args []string, help io.Writer) (*plan, error) {
 	p := &plan{}
 	flags := flag.NewFlagSet("grid", flag.ContinueOnError)
@@ -62,20 +76,21 @@ func parsePlan(args []string, help io.Writer) (*plan, error) {
 	flags.Func("bin", "a store, as `'NAME=PATH [FLAG...]'`; repeat it for each store; the one named etcd is the reference", p.addStore)
 	before := flags.String("before", "", "the `path` of an earlier Pebbledash to measure too; its misses do not fail the grid")
 	flags.BoolVar(&p.isLong, "long", false, "run the six long cells: five minutes each, with compactions, and all stores at the same time")
+	flags.BoolVar(&p.isIsolation, "isolation", false, "run the ten isolation cells: storms beside quiet writes and their watches, also on split etcds")
 	flags.IntVar(&p.parallel, "parallel", 1, "the cells that run at the same time; they share the processors")
 	only := flags.String("stores", "", "run only the stores with these `names`, separated by commas")
-	extra := flags.String("args", "", "further `flags` for all stores except etcd and that of -before")
-	pattern := flags.String("cells", "", "run only the cells that match this `regexp`; cells are named DISK/VALUES/LOAD, and /x3 follows for three members")
+	extra := flags.String("args", "", "further `flags` for all stores except etcd, split and that of -before")
+	pattern := flags.String("cells", "", "run only the cells that match this `regexp`; cells are named DISK/VALUES/LOAD, and /x3 follows for three members; isolation cells have names such as events")
 	disks := flags.String("disks", "sd,cloud-iops,cloud-bytes,sync10ms,unlimited", "the disks, by name or as limits such as 600iops+60MBps+2ms")
 	sizes := flags.String("values", "real,1KB,10KB,100KB", "real, or the sizes of random values")
 	loads := flags.String("loads", "saturated,burst,storm", "the loads")
 	members := flags.Int("members", 0, "the members in every cell; 0 means one, and a sample of cells with three")
-	flags.IntVar(&p.writers, "writers", 0, "the load's requests in flight; 0 means 64 if saturated, 500 in a burst and 200 in a storm, or a long cell's own number")
-	flags.DurationVar(&p.measure, "measure", 5*time.Second, "the duration of a load, by default 5m with -long; the size of a burst follows it")
+	flags.IntVar(&p.writers, "writers", 0, "the load's requests in flight; 0 means 64 if saturated, 500 in a burst and 200 in a storm, or the cell's own number")
+	flags.DurationVar(&p.measure, "measure", 5*time.Second, "the duration of a load, by default 5m with -long and the cell's own with -isolation; the size of a burst follows it")
 	flags.IntVar(&p.prefillMiB, "prefill-mib", 28, "the data that a store gets before its disk is limited")
 	flags.BoolVar(&p.repeat, "repeat", true, "run a cell that misses twice more, and judge the medians")
 	flags.StringVar(&p.dir, "dir", "/dev/shm", "the directory for the disks' images; it should be in memory")
-	flags.StringVar(&p.keep, "keep", "", "the directory in which to keep the members' logs and metrics")
+	flags.StringVar(&p.keep, "keep", "", "the directory in which to keep the members' logs and metrics, and the timelines of isolation cells")
 	flags.StringVar(&p.save, "save", "", "the directory in which to save the results")
 	flags.StringVar(&p.commit, "commit", "unknown", "the commit that is measured")
 	if err := flags.Parse(args); err != nil {
@@ -84,7 +99,11 @@ func parsePlan(args []string, help io.Writer) (*plan, error) {
 	if flags.NArg() > 0 {
 		return nil, fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	}
-	if err := errors.Join(p.applyLong(flags), p.addEarlierStore(*before)); err != nil {
+	if err := errors.Join(p.addSplitStore(), p.addEarlierStore(*before)); err != nil {
+		return nil, err
+	}
+	cells, err := p.fixedCells(flags)
+	if err != nil {
 		return nil, err
 	}
 	if p.measure <= 0 || p.parallel <= 0 || min(*members, p.writers, p.prefillMiB) < 0 {
@@ -93,12 +112,10 @@ func parsePlan(args []string, help io.Writer) (*plan, error) {
 	if err := p.selectStores(*only, strings.Fields(*extra)); err != nil {
 		return nil, err
 	}
-	cells, err := combine(*disks, *sizes, *loads, *members)
-	if err != nil {
-		return nil, err
-	}
-	if p.isLong {
-		cells = longCells()
+	if cells == nil {
+		if cells, err = combine(*disks, *sizes, *loads, *members); err != nil {
+			return nil, err
+		}
 	}
 	selected, err := regexp.Compile(*pattern)
 	if err != nil {
@@ -111,22 +128,47 @@ func parsePlan(args []string, help io.Writer) (*plan, error) {
 	return p, nil
 }
 
-// applyLong sets the defaults of -long, and refuses the flags that do not apply to it.
-func (p *plan) applyLong(flags *flag.FlagSet) (err error) {
-	if !p.isLong {
-		return nil
+// fixedCells returns the cells of -long or -isolation, or nil without these flags. It sets the default duration of -long,
+// and refuses the flags that do not apply.
+func (p *plan) fixedCells(flags *flag.FlagSet) (cells []cell, err error) {
+	if !p.isLong && !p.isIsolation {
+		return nil, nil
 	}
-	measure := longMeasure
+	var measure time.Duration
 	flags.Visit(func(f *flag.Flag) {
 		switch f.Name {
 		case "measure":
 			measure = p.measure
 		case "disks", "values", "loads", "members", "repeat":
-			err = fmt.Errorf("-%s does not apply to -long; select cells with -cells", f.Name)
+			err = fmt.Errorf("-%s does not apply to -long and -isolation; select cells with -cells", f.Name)
 		}
 	})
-	p.measure = measure
-	return err
+	switch {
+	case p.isLong && p.isIsolation:
+		return nil, errors.New("give either -long or -isolation")
+	case p.isLong:
+		if measure == 0 && p.measure != 0 {
+			p.measure = longMeasure
+		}
+		return longCells(), err
+	case measure != 0 && measure <= stormOnset:
+		return nil, fmt.Errorf("-measure must exceed %v, because the figures of -isolation count from then on", stormOnset)
+	}
+	return isolationCells(measure), err
+}
+
+// addSplitStore adds split etcds after the reference, whose program and flags they have, if the cells need them.
+func (p *plan) addSplitStore() error {
+	if !p.isIsolation {
+		return nil
+	}
+	if p.hasStore(splitStore) {
+		return fmt.Errorf("with -isolation the name %s is taken: that store runs the program of %s", splitStore, referenceStore)
+	}
+	if p.hasStore(referenceStore) {
+		p.stores = slices.Insert(p.stores, 1, store{name: splitStore, binary: p.stores[0].binary, args: p.stores[0].args, isSplit: true})
+	}
+	return nil
 }
 
 func (p *plan) addEarlierStore(path string) error {
@@ -180,7 +222,7 @@ func (p *plan) selectStores(list string, args []string) error {
 		return errors.New("name the stores with -bin, or use benchmarks/run.sh grid")
 	}
 	for i, s := range p.stores {
-		if s.name != referenceStore && !s.isEarlier {
+		if s.name != referenceStore && !s.isEarlier && !s.isSplit {
 			p.stores[i].args = slices.Concat(s.args, args)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -52,6 +53,39 @@ type quietCall struct {
 	Latency time.Duration
 	// Error is empty if the write has succeeded.
 	Error string
+	// WatchLatency counts from Due until the write has arrived at the watch. Only isolation cells have watches.
+	WatchLatency time.Duration
+	// WatchError is set if the write has succeeded, but has not arrived.
+	WatchError string
+}
+
+// atWatch returns the calls as their watches saw them. A call has failed if its write has failed or has not arrived.
+func atWatch(calls []quietCall) []quietCall {
+	watched := make([]quietCall, len(calls))
+	for i, call := range calls {
+		watched[i] = quietCall{Resource: call.Resource, Due: call.Due, Latency: call.WatchLatency, Error: cmp.Or(call.Error, call.WatchError)}
+	}
+	return watched
+}
+
+// callQuiet writes once to a quiet resource, and waits until the write arrives at w, unless w is nil.
+func callQuiet(ctx context.Context, name string, r *resource, w *watch, due time.Time) quietCall {
+	revision, err := r.writeRevision(ctx)
+	call := quietCall{Resource: name, Due: due, Latency: time.Since(due)}
+	if err != nil {
+		call.Error = err.Error()
+		return call
+	}
+	if w == nil {
+		return call
+	}
+	arrival, err := w.await(revision, time.Now().Add(requestTimeout))
+	if err != nil {
+		call.WatchError = err.Error()
+		return call
+	}
+	call.WatchLatency = arrival.Sub(due)
+	return call
 }
 
 // quietClients is the child process that writes the quiet resources. In the load's process they would wait for Go's
@@ -69,8 +103,8 @@ type quietClients struct {
 }
 
 // startQuietClients starts the child. The caller must call kill.
-func startQuietClients(to endpoints, l load) (*quietClients, error) {
-	q := &quietClients{cmd: childCommand(quietCommand, string(l), to.Dir, strings.Join(to.Addresses, ","))}
+func startQuietClients(to endpoints, l load, watches bool) (*quietClients, error) {
+	q := &quietClients{cmd: childCommand(quietCommand, string(l), strconv.FormatBool(watches), to.Dir, strings.Join(to.Addresses, ","))}
 	var err error
 	if q.input, err = q.cmd.StdinPipe(); err != nil {
 		return nil, err
@@ -115,11 +149,12 @@ func (q *quietClients) kill() {
 }
 
 // runQuietClients is the main function of the child process.
-func runQuietClients(l load, to endpoints, input io.Reader, output io.Writer) error {
+func runQuietClients(l load, watches bool, to endpoints, input io.Reader, output io.Writer) error {
 	if err := processors.RaisePriority(); err != nil {
 		return err
 	}
-	ctx := context.Background()
+	ctx, stopWatches := context.WithCancel(context.Background())
+	defer stopWatches()
 	sending, stop := context.WithCancel(ctx)
 	defer stop()
 	var mu sync.Mutex // guards calls
@@ -136,16 +171,18 @@ func runQuietClients(l load, to endpoints, input io.Reader, output io.Writer) er
 			return err
 		}
 		defer r.close()
+		var w *watch
+		if watches {
+			if w, err = startWatch(ctx, r.conns[0], quiet.prefix); err != nil {
+				return err
+			}
+		}
 		if err := r.write(ctx); err != nil {
 			return err
 		}
 		wg.Go(func() {
 			openloop.Run(sending, quietRate, seed, time.Now(), time.Now().AddDate(1, 0, 0), func(_ int, due time.Time) {
-				err := r.write(ctx)
-				call := quietCall{quiet.name, due, time.Since(due), ""}
-				if err != nil {
-					call.Error = err.Error()
-				}
+				call := callQuiet(ctx, quiet.name, r, w, due)
 				mu.Lock()
 				defer mu.Unlock()
 				calls = append(calls, call)

@@ -27,8 +27,9 @@ const (
 
 // The formats of the columns that follow the cell and the store.
 const (
-	shortColumns = "%-6s %8s %6s %7s %-6s %9s %9s %7s %7s %7s %7s %9s  %s"
-	longColumns  = "%8s %6s %7s %7s %7s %7s %-6s %9s %7s %9s %11s %5s  %s"
+	shortColumns     = "%-6s %8s %6s %7s %-6s %9s %9s %7s %7s %7s %7s %9s  %s"
+	longColumns      = "%8s %6s %7s %7s %7s %7s %-6s %9s %7s %9s %11s %5s  %s"
+	isolationColumns = "%8s %6s %7s %7s %-6s %9s %9s %9s %5s  %s"
 )
 
 // table prints a row for each store and run. Its columns have fixed widths, so that a row can be printed at once. It may
@@ -51,10 +52,14 @@ func newTable(out io.Writer, p *plan) *table {
 	}
 	fmt.Fprintln(out)
 	// If the output fails, the first row reports it.
-	if p.isLong {
+	switch {
+	case p.isIsolation:
+		_ = t.print("cell", "store", isolationColumns, "writes/s", "ratio", "p50 ms", "p99 ms", "of", "watch p50", "watch p99",
+			"failed", "idle", "verdict")
+	case p.isLong:
 		_ = t.print("cell", "store", longColumns, "writes/s", "ratio", "p50 ms", "p99 ms", "end p50", "end p99", "of",
 			"failed", "stall s", "budget KB", "compactions", "idle", "verdict")
-	} else {
+	default:
 		_ = t.print("cell", "store", shortColumns, "run", "writes/s", "ratio", "p99 ms", "of", "lease p50", "lease p99",
 			"failed", "ops/w", "KB/w", "syncs/w", "memtables", "verdict")
 	}
@@ -86,6 +91,11 @@ func (t *table) row(c comparison, store, run string, hasRatio, hasVerdict bool) 
 		verdict += fmt.Sprintf(" (%.120v)", f.firstFailure)
 	}
 	failed := fmt.Sprintf("%.0f+%.0f", f.failed, f.quietFailed)
+	if i := f.isolation; c.cell.isIsolation() {
+		return t.print(c.cell.String(), store, isolationColumns, stats.Format(f.rate), ratio, stats.Format(i.quietMedian),
+			stats.Format(f.quietP99), f.slowestResource, stats.Format(i.watchMedian), stats.Format(i.watchP99),
+			failed, fmt.Sprintf("%.0f%%", 100*i.idleShare), strings.TrimSpace(verdict+formatThirds(i.thirds)))
+	}
 	if l := f.long; c.cell.isLong {
 		return t.print(c.cell.String(), store, longColumns, stats.Format(f.rate), ratio,
 			stats.Format(l.quietMedian), stats.Format(f.quietP99), stats.Format(l.endMedian), stats.Format(l.endP99), f.slowestResource,

@@ -139,6 +139,12 @@ func (r *resource) release(o *object, revision int64) {
 
 // write creates or updates one object. After a failure the object's revision is unknown, so it is not used again.
 func (r *resource) write(ctx context.Context) error {
+	_, err := r.writeRevision(ctx)
+	return err
+}
+
+// writeRevision is like write, and returns the revision of the write.
+func (r *resource) writeRevision(ctx context.Context) (int64, error) {
 	o := r.take()
 	request := requests.Update(o.key, o.modRevision, o.value(o.written))
 	if o.written == 0 {
@@ -146,10 +152,10 @@ func (r *resource) write(ctx context.Context) error {
 	}
 	revision, err := r.send(ctx, request)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	r.release(o, revision)
-	return nil
+	return revision, nil
 }
 
 // prefill writes about the given number of bytes. It puts many objects with each request, which is faster than write.

@@ -3,23 +3,19 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"math"
-	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/pebbledash/pebbledash/benchmarks/openloop"
-	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
 const (
-	quotaFlag = "--quota-backend-bytes=8589934592"
 	// settleDuration is the time for which only the quiet resources are written to the limited disk. A burst waits for
 	// calmDuration instead.
 	settleDuration = 300 * time.Millisecond
@@ -28,44 +24,39 @@ const (
 	burstTimeoutFactor = 2
 )
 
-// run is the measurement of one store in one cell. It has new disks and a new cluster.
+// run is the measurement of one store in one cell. It has new disks and new clusters.
 type run struct {
 	plan   *plan
 	cell   cell
 	store  store
 	source objectSource
 
-	dir     string
-	disks   disks
-	cluster process.Cluster
+	// sites holds the load's cluster. For split etcds, the cluster of the quiet resources follows.
+	sites []*site
 }
 
 // execute sets everything up, measures, and removes everything again.
 func (r *run) execute(ctx context.Context) (result figures, err error) {
-	if r.dir, err = os.MkdirTemp(r.plan.dir, "grid-"); err != nil {
-		return figures{}, err
+	r.sites = []*site{{}}
+	if r.store.isSplit {
+		r.sites = append(r.sites, &site{})
 	}
-	defer func() { err = errors.Join(err, r.cleanUp()) }()
-	if err := r.disks.mount(r.dir, r.cell.members, r.cell.disk.syncDelay); err != nil {
-		return figures{}, err
-	}
-	options := process.Options{TLS: true, Args: append([]string{quotaFlag}, r.store.args...)}
-	if r.cluster, err = process.Start(ctx, r.store.binary, r.dir, r.cell.members, options); err != nil {
-		return figures{}, err
-	}
-	to := endpoints{Dir: r.dir}
-	for _, server := range r.cluster {
-		to.Addresses = append(to.Addresses, server.Address)
-		if err := r.disks.throttle.Attach(server.Pid()); err != nil {
+	defer func() {
+		for _, s := range r.sites {
+			err = errors.Join(err, s.remove())
+		}
+	}()
+	for _, s := range r.sites {
+		if err := s.start(ctx, r.plan.dir, r.cell, r.store); err != nil {
 			return figures{}, err
 		}
 	}
-	quiet, err := startQuietClients(to, r.cell.load)
+	quiet, err := startQuietClients(r.sites[len(r.sites)-1].endpoints(), r.cell.load, r.cell.isIsolation())
 	if err != nil {
 		return figures{}, err
 	}
 	defer quiet.kill()
-	loaded, err := dialResource(to, r.source, loadPopulation, 0)
+	loaded, err := dialResource(r.sites[0].endpoints(), r.source, loadPopulation, 0)
 	if err != nil {
 		return figures{}, err
 	}
@@ -76,11 +67,23 @@ func (r *run) execute(ctx context.Context) (result figures, err error) {
 	measure := r.measure
 	if r.cell.isLong {
 		measure = r.measureLong
+	} else if r.cell.isIsolation() {
+		measure = r.measureIsolation
 	}
 	if result, err = measure(ctx, loaded, quiet); err != nil {
 		return figures{}, err
 	}
 	return result, r.keepFiles(ctx)
+}
+
+// limit applies the limits to the disks of all clusters.
+func (r *run) limit(limits disk) error {
+	for _, s := range r.sites {
+		if err := s.disks.limit(limits); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // prepare nearly fills Pebbledash's memtable, so that the load has to pay for a flush. Then it limits the disks.
@@ -91,10 +94,12 @@ func (r *run) prepare(ctx context.Context, loaded *resource, quiet *quietClients
 	if err := quiet.waitUntilWriting(); err != nil {
 		return err
 	}
-	if err := r.disks.sync(); err != nil {
-		return err
+	for _, s := range r.sites {
+		if err := s.disks.sync(); err != nil {
+			return err
+		}
 	}
-	if err := r.disks.limit(r.cell.disk); err != nil {
+	if err := r.limit(r.cell.disk); err != nil {
 		return err
 	}
 	if r.cell.load == burst {
@@ -112,14 +117,14 @@ func (r *run) measure(ctx context.Context, loaded *resource, quiet *quietClients
 		duration *= burstTimeoutFactor
 	}
 	flushesBefore := r.memTableFlushes(ctx)
-	before, err := r.disks.counters()
+	before, err := r.sites[0].disks.counters()
 	if err != nil {
 		return figures{}, err
 	}
 	begin := time.Now()
-	result := runWriters(ctx, loaded.write, r.writers(), maxWrites, begin.Add(duration))
+	result := runWriters(ctx, loaded.write, r.plan.writersIn(r.cell), maxWrites, begin.Add(duration))
 	end := time.Now()
-	after, err := r.disks.counters()
+	after, err := r.sites[0].disks.counters()
 	if err := errors.Join(err, ctx.Err()); err != nil {
 		return figures{}, err
 	}
@@ -146,23 +151,18 @@ func (r *run) measure(ctx context.Context, loaded *resource, quiet *quietClients
 	}, nil
 }
 
-// writers returns the number of requests that the load keeps in flight.
-func (r *run) writers() int {
-	return cmp.Or(r.plan.writers, r.cell.writers, defaultWriters[r.cell.load])
-}
-
 // measureLong runs the load of a long cell, beside compactions.
 func (r *run) measureLong(ctx context.Context, loaded *resource, quiet *quietClients) (figures, error) {
-	if err := r.disks.discardFreedBlocks(); err != nil {
+	if err := r.sites[0].disks.discardFreedBlocks(); err != nil {
 		return figures{}, err
 	}
 	loaded.timeout = longRequestTimeout
 	duration := r.plan.measure
 	var result loadResult
 	var begin, end time.Time
-	long, err := attend(ctx, r.cluster, duration/compactionIntervals, func() {
+	long, err := attend(ctx, r.sites[0].cluster, duration/compactionIntervals, func() {
 		begin = time.Now()
-		result = runWriters(ctx, loaded.write, r.writers(), math.MaxInt64, begin.Add(duration))
+		result = runWriters(ctx, loaded.write, r.plan.writersIn(r.cell), math.MaxInt64, begin.Add(duration))
 		end = time.Now()
 	})
 	if err := errors.Join(err, ctx.Err()); err != nil {
@@ -195,7 +195,7 @@ func (r *run) measureLong(ctx context.Context, loaded *resource, quiet *quietCli
 func (r *run) memTableFlushes(ctx context.Context) float64 {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	metrics, err := r.cluster[0].Get(ctx, "/metrics")
+	metrics, err := r.sites[0].cluster[0].Get(ctx, "/metrics")
 	if err != nil {
 		return math.NaN()
 	}
@@ -208,37 +208,21 @@ func (r *run) memTableFlushes(ctx context.Context) float64 {
 	return flushes
 }
 
+// keptPath returns the beginning of the paths of the files that -keep asks for.
+func (r *run) keptPath() string {
+	return filepath.Join(r.plan.keep, strings.ReplaceAll(fmt.Sprintf("%s-%s", r.cell, r.store.name), "/", "-"))
+}
+
 // keepFiles copies the members' logs and metrics, if the plan asks for that. A later run of the cell overwrites them.
 func (r *run) keepFiles(ctx context.Context) error {
 	if r.plan.keep == "" {
 		return nil
 	}
-	if err := os.MkdirAll(r.plan.keep, 0o755); err != nil {
-		return err
-	}
-	for i, server := range r.cluster {
-		name := strings.ReplaceAll(fmt.Sprintf("%s-%s-m%d", r.cell, r.store.name, i+1), "/", "-")
-		log, logErr := os.ReadFile(filepath.Join(memberDir(r.dir, i), "log"))
-		metrics, err := server.Get(ctx, "/metrics")
-		if err := errors.Join(logErr, err); err != nil {
+	suffixes := []string{"", "-quiet"}
+	for i, s := range r.sites {
+		if err := s.keepFiles(ctx, r.keptPath()+suffixes[i]); err != nil {
 			return err
-		}
-		for suffix, data := range map[string][]byte{".log": log, ".metrics": metrics} {
-			if err := os.WriteFile(filepath.Join(r.plan.keep, name+suffix), data, 0o644); err != nil {
-				return err
-			}
 		}
 	}
 	return nil
-}
-
-// cleanUp removes all that execute has made. It also reports a server that has exited by itself.
-func (r *run) cleanUp() error {
-	// Lift the limits first, because a killed server still waits for its writes.
-	errs := []error{r.disks.limit(disk{})}
-	for _, server := range r.cluster {
-		errs = append(errs, server.CheckRunning(), server.Kill())
-	}
-	errs = append(errs, r.disks.remove(), os.RemoveAll(r.dir))
-	return errors.Join(errs...)
 }

@@ -15,6 +15,9 @@ const (
 	// Outside a storm, a quiet p99 may reach the greater of maxQuietRatio times etcd's, and harmlessQuietMilliseconds.
 	maxQuietRatio             = 1.5
 	harmlessQuietMilliseconds = 50
+	// In an isolation cell, these limit the quiet writes and their watches. The ratio is to the p99 of one etcd.
+	maxIsolatedMedianMilliseconds = 15
+	maxIsolatedP99Ratio           = 0.25
 	// runsAfterMiss is the number of runs by whose median a cell counts if its first run misses.
 	runsAfterMiss = 3
 )
@@ -39,6 +42,8 @@ type figures struct {
 	memTableFlushes float64
 	// long is set in a long cell, which leaves out the work of the disk and memTableFlushes.
 	long longFigures
+	// isolation is set in an isolation cell, which leaves out the same figures as a long cell.
+	isolation isolationFigures
 }
 
 // median returns the median of each figure. REQUIRES: there is an odd number of runs.
@@ -89,6 +94,9 @@ func (c comparison) misses() []string {
 	if c.ours.rate == 0 || c.rateRatio() < minRateRatio {
 		missed = append(missed, "rate")
 	}
+	if c.cell.isIsolation() {
+		return append(missed, c.isolationMisses()...)
+	}
 	// In a storm and in a long cell we must be better than etcd, so a tie misses.
 	mustBeBetter := c.cell.load == storm || c.cell.isLong
 	if limit := c.quietLimit(); c.ours.quietP99 > limit || (mustBeBetter && c.ours.quietP99 == limit) {
@@ -106,6 +114,26 @@ func (c comparison) misses() []string {
 	// NaN misses too, because a store that does not show its stalls proves nothing.
 	if c.ours.long.stallSeconds != 0 {
 		missed = append(missed, "stall")
+	}
+	return missed
+}
+
+// isolationMisses names the limits on the quiet resources that the store does not meet in an isolation cell.
+func (c comparison) isolationMisses() []string {
+	var missed []string
+	for _, figure := range []struct {
+		name         string
+		value, limit float64
+	}{
+		{"p50", c.ours.isolation.quietMedian, maxIsolatedMedianMilliseconds},
+		{"p99", c.ours.quietP99, maxIsolatedP99Ratio * c.reference.quietP99},
+		{"watch p50", c.ours.isolation.watchMedian, maxIsolatedMedianMilliseconds},
+		{"watch p99", c.ours.isolation.watchP99, maxIsolatedP99Ratio * c.reference.isolation.watchP99},
+		{"failed", c.ours.quietFailed, 0},
+	} {
+		if figure.value > figure.limit {
+			missed = append(missed, figure.name)
+		}
 	}
 	return missed
 }
