@@ -15,7 +15,7 @@ import (
 // diskSizeBytes is the size of a disk. Only written blocks take space.
 const diskSizeBytes = 32 << 30
 
-// disks gives each of the store's machines a disk whose writes can be limited.
+// disks gives each of the store's members a disk whose writes can be limited.
 type disks struct {
 	folders  []string
 	devices  []string // major:minor

@@ -26,7 +26,7 @@ var programOf = map[string]string{
 
 // splitResources have a cluster each in storeSplit, as they have a raft group each in Pebbledash. The members of these
 // clusters are numbered after those of the main cluster. The n-th members of all clusters count as one machine: they
-// share a disk, and are killed together.
+// are killed together, but each has its own disk.
 var splitResources = [...]string{"/events", "coordination.k8s.io/leases", "/pods"}
 
 // Member i listens on clientPort+i*portStep and peerPort+i*portStep. Fixed ports are safe, because the benchmark runs
@@ -67,7 +67,7 @@ func (s *store) member(i int, extraArgs ...string) *child {
 	folder := filepath.Join(s.dir, memberName(i))
 	peer := memberURL(peerPort, i)
 	if len(s.disks.folders) > 0 {
-		folder = filepath.Join(s.disks.folders[i%s.machines], name)
+		folder = filepath.Join(s.disks.folders[i], name)
 	}
 	args := []string{
 		"--name=" + name, "--data-dir=" + dataDir(folder),

@@ -60,7 +60,7 @@ func describe(ctx context.Context, p *plan, args []string) (*about.About, error)
 	if p.hasConstantLimits() {
 		a.Add("limited disks", "one for each member; MB/s: %s, writes a second: %s", limitText(p.diskMB), limitText(p.diskWrites))
 	} else if p.limitsDisks() {
-		a.Add("limited disks", "%d MB/s; in slow-disk also %d writes a second", p.diskMB, p.diskWrites)
+		a.Add("limited disks", "one for each member; %d MB/s; in slow-disk also %d writes a second", p.diskMB, p.diskWrites)
 		a.Add("storms", "%d writers of %d KiB", stormWriters, stormObjectBytes>>10)
 	}
 	if p.operationName != "" {

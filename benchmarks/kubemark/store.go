@@ -55,17 +55,17 @@ func (s *store) prepare(wantsDisks bool) error {
 		return err
 	}
 	s.client.Transport = &http.Transport{TLSClientConfig: config}
+	members := s.machines
+	if s.name == storeSplit {
+		members *= 1 + len(splitResources)
+	}
 	if wantsDisks {
-		if err := s.disks.mount(s.dir, s.machines); err != nil {
+		if err := s.disks.mount(s.dir, members); err != nil {
 			return err
 		}
 	}
 	for i := range maxMembers {
 		s.urls = append(s.urls, memberURL(clientPort, i))
-	}
-	members := s.machines
-	if s.name == storeSplit {
-		members *= 1 + len(splitResources)
 	}
 	for i := range members {
 		s.members = append(s.members, s.member(i, "--initial-cluster="+initialCluster(i-i%s.machines, s.machines)))

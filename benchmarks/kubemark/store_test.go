@@ -3,6 +3,7 @@
 package main
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
@@ -36,4 +37,14 @@ func TestSplitEtcds(t *testing.T) {
 	s := aStore(t, storeSplit, 3)
 	require.Len(t, s.members, 12)
 	require.Contains(t, s.members[4].args, "--initial-cluster=m4=https://127.0.0.1:2680,m5=https://127.0.0.1:2780,m6=https://127.0.0.1:2880")
+}
+
+func TestSplitEtcdsHaveTheirOwnDisks(t *testing.T) {
+	s := aStore(t, storeSplit, 3)
+	for i := range s.members {
+		s.disks.folders = append(s.disks.folders, fmt.Sprint("/disk", i+1))
+	}
+	require.Contains(t, s.member(0).args, "--data-dir=/disk1/m1/data")
+	require.Contains(t, s.member(3).args, "--data-dir=/disk4/m4/data")
+	require.Contains(t, s.member(11).args, "--data-dir=/disk12/m12/data")
 }
