@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
 func mustPlan(t *testing.T, args ...string) *plan {
@@ -128,6 +130,123 @@ func TestStoresOfLongCellRunTogether(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []figures{{slowestResource: "etcd"}, {slowestResource: "new"}}, results)
 	require.NotContains(t, out.String(), "%!")
+}
+
+func TestIsolationPlan(t *testing.T) {
+	p := mustPlan(t, "-isolation", "-before=/old", "-args=--b")
+	require.Len(t, p.cells, 10)
+	require.Equal(t, store{name: splitStore, binary: "/etcd", args: []string{}, isSplit: true}, p.stores[1])
+	require.Equal(t, []bool{false, false, true, true}, []bool{p.hasVerdict(0), p.hasVerdict(1), p.hasVerdict(2), p.hasVerdict(3)})
+	names := func(matches func(cell) bool) (all []string) {
+		for _, c := range p.cells {
+			if matches(c) {
+				all = append(all, c.String())
+			}
+		}
+		return all
+	}
+	require.Equal(t, []string{"follower", "iops-follower"}, names(cell.usesFollower))
+	require.Equal(t, []string{"processors"}, names(cell.measuresProcessors))
+	require.Equal(t, []string{"compactions", "changing"}, names(func(c cell) bool { return c.isolation.duration != isolationMeasure }))
+
+	p = mustPlan(t, "-isolation", "-measure=6s", "-cells=^compactions$", "-stores=split,new")
+	require.Equal(t, 6*time.Second, p.cells[0].isolation.duration)
+	require.False(t, p.isJudged())
+
+	for _, bad := range []string{"-long", "-measure=5s", "-measure=0s", "-members=3", "-bin=split=/other"} {
+		_, err := parsePlan([]string{"-bin=etcd=/etcd", "-isolation", bad}, io.Discard)
+		require.Error(t, err, bad)
+	}
+}
+
+// atIsolationLimits returns figures that barely meet the limits of an isolation cell, and those of the reference.
+func atIsolationLimits() (ours, reference figures) {
+	return figures{rate: 80, quietP99: 100, isolation: isolationFigures{quietMedian: 15, watchMedian: 15, watchP99: 200}},
+		figures{rate: 100, quietP99: 400, isolation: isolationFigures{watchP99: 800}}
+}
+
+func TestIsolationVerdict(t *testing.T) {
+	for want, change := range map[string]func(*figures){
+		"":          func(*figures) {},
+		"rate":      func(f *figures) { f.rate-- },
+		"p50":       func(f *figures) { f.isolation.quietMedian++ },
+		"p99":       func(f *figures) { f.quietP99++ },
+		"watch p50": func(f *figures) { f.isolation.watchMedian++ },
+		"watch p99": func(f *figures) { f.isolation.watchP99++ },
+		"failed":    func(f *figures) { f.quietFailed++ },
+	} {
+		ours, reference := atIsolationLimits()
+		change(&ours)
+		require.Equal(t, want, strings.Join(comparison{isolationCells(0)[0], ours, reference}.misses(), " "))
+	}
+}
+
+// Neither the aims, split etcds, the store of -before nor the cell without a limit may fail the grid.
+func TestIsolationSummary(t *testing.T) {
+	p := mustPlan(t, "-isolation", "-before=/old", "-cells=^(custom|real|processors)$")
+	good, reference := atIsolationLimits()
+	bad := figures{rate: 101, quietP99: 1000}
+	comparisons := make([][]comparison, len(p.stores))
+	for i, cells := range [][]figures{{reference, reference, reference}, {good, bad, bad}, {good, good, bad}, {bad, bad, bad}} {
+		for at, f := range cells {
+			comparisons[i] = append(comparisons[i], comparison{p.cells[at], f, reference})
+		}
+	}
+	var out strings.Builder
+	require.Zero(t, writeSummaries(&out, p, comparisons))
+	require.Contains(t, out.String(), `new meets the limits in 2 of 2 cells.
+Aim: within 5 ms (median) and 25 ms (p99) of split etcds. Met in 1 of 2 cells.
+  met      custom: writes +0.0 and +0.0 ms, watches +0.0 and +0.0 ms
+  not met  real: writes +15.0 and -900.0 ms, watches +15.0 and +200.0 ms
+Aim: with real values, 0.8 of the rate of -before. Met in 0 of 1 cells.
+  not met  real: 0.79 of 101 writes/s
+`)
+	comparisons[2][0].ours = bad
+	require.Equal(t, 1, writeSummaries(io.Discard, p, comparisons))
+}
+
+func TestStormCountsAfterOnset(t *testing.T) {
+	const second = time.Second
+	course := &timeline{
+		begin:       time.Unix(100, 0),
+		written:     []time.Duration{0, 5 * second, 10 * second, 11 * second, 29 * second, 30 * second},
+		failed:      []time.Duration{second, 6 * second},
+		diskSamples: []diskCounters{{}, {operations: 7, bytes: 2e6}},
+	}
+	calls := []quietCall{
+		{Resource: "leases", Due: course.begin, Latency: 2 * second, WatchLatency: 3 * second},
+		{Resource: "leases", Due: course.begin.Add(stormOnset), Latency: time.Millisecond, WatchLatency: second},
+		{Resource: "pods", Due: course.begin.Add(6 * second), Latency: 2 * time.Millisecond, WatchError: "lost"},
+	}
+	require.Equal(t, figures{
+		rate: 4.0 / 25, quietP99: 2, slowestResource: "pods", failed: 1, quietFailed: 1, firstFailure: errors.New("pods at 1s: lost"),
+		isolation: isolationFigures{quietMedian: 2, watchMedian: 10_000, watchP99: 10_000, thirds: []float64{0.2, 0.2, 0.1}},
+	}, summarizeStorm(isolation{duration: 30 * second, changesLimit: true}, course, calls))
+
+	_, line, _ := strings.Cut(string(course.text(calls)), "\n")
+	require.Equal(t, strings.Fields("0 1 2.00 7 2000 2000 leases 3000 3000 0+0"), strings.Fields(line))
+}
+
+func TestWatch(t *testing.T) {
+	w := newWatch()
+	distant := time.Now().Add(time.Hour)
+	var receiving sync.WaitGroup
+	defer receiving.Wait()
+	receiving.Go(func() {
+		_ = w.record(&pb.WatchResponse{Events: []*mvccpb.Event{{Kv: &mvccpb.KeyValue{ModRevision: 7}}}}, nil)
+	})
+	arrival, err := w.await(7, distant)
+	require.NoError(t, err)
+	require.NotZero(t, arrival)
+	_, err = w.await(6, time.Now())
+	require.ErrorContains(t, err, "has not arrived")
+
+	require.Error(t, w.record(&pb.WatchResponse{Canceled: true, CancelReason: "too slow"}, nil))
+	_, err = w.await(8, distant)
+	require.ErrorContains(t, err, "too slow")
+	again, err := w.await(7, distant)
+	require.NoError(t, err)
+	require.Equal(t, arrival, again)
 }
 
 func TestMissCountsByMedian(t *testing.T) {

@@ -193,7 +193,8 @@ func writeSection(out *strings.Builder, s section, files []*record.File) {
 	fmt.Fprintf(out, "</div>\n<p class=\"from\">from %s</p>\n", html.EscapeString(strings.Join(from, ", ")))
 }
 
-// writeTexts copies the .txt result files from dir into the HTML page, newest first.
+// writeTexts copies the .txt result files from dir into the HTML page: first those without a date in their name, and then the
+// others, newest first.
 func writeTexts(out *strings.Builder, dir string) error {
 	names, err := filepath.Glob(filepath.Join(dir, "*.txt"))
 	if err != nil {
