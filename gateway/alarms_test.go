@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"context"
+	"fmt"
 	"net/http"
 	"sync/atomic"
 	"testing"
@@ -317,30 +318,31 @@ func TestGroupQuotaCountsItsOwnBytes(t *testing.T) {
 	nested := func(inner ...*pb.RequestOp) *pb.RequestOp {
 		return &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: &pb.TxnRequest{Success: inner}}}
 	}
-	groupFull := []alarm.Alarm{{Kind: alarm.NoSpace, Member: fakeMember, Group: "events"}}
 	storeFull := []alarm.Alarm{{Kind: alarm.NoSpace, Member: fakeMember}}
 	for name, c := range map[string]struct {
 		success, failure kvreq.Ops
-		want             []alarm.Alarm
+		isRefused        bool
+		alarms           []alarm.Alarm
 	}{
 		"much for another group": {success: kvreq.Ops{put(other, 20_000), put(event, 1)}},
 		"only one branch runs":   {success: kvreq.Ops{put(other, 20_000), put(event, 6000)}, failure: kvreq.Ops{put(event, 6000)}},
-		"the smaller branch":     {success: kvreq.Ops{put(other, 20_000)}, failure: kvreq.Ops{put(event, 10_000)}, want: groupFull},
-		"nested puts add up":     {success: kvreq.Ops{put(event, 6000), nested(put(event+"2", 6000))}, want: groupFull},
-		"the store counts all":   {success: kvreq.Ops{put(other, 45_000), put(event, 6000)}, want: storeFull},
+		"the smaller branch":     {success: kvreq.Ops{put(other, 20_000)}, failure: kvreq.Ops{put(event, 10_000)}, isRefused: true},
+		"nested puts add up":     {success: kvreq.Ops{put(event, 6000), nested(put(event+"2", 6000))}, isRefused: true},
+		"the store counts all":   {success: kvreq.Ops{put(other, 45_000), put(event, 6000)}, isRefused: true, alarms: storeFull},
+		"the group comes first":  {success: kvreq.Ops{put(event, 60_000)}, isRefused: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			store := newFakeStore()
 			s, addr := serve(t, Config{Routes: routes, QuotaBytes: 50_000, GroupQuotaBytes: map[string]int64{"events": 10_000}}, store)
 			store.onRecordsChanged = s.RecordsChanged
 			_, err := pb.NewKVClient(dial(t, addr)).Txn(testContext(t), &pb.TxnRequest{Success: c.success, Failure: c.failure})
-			require.Equal(t, c.want, s.Alarms.Current.Load().List)
-			require.Equal(t, c.want == nil, err == nil, "%v", err)
+			require.Equal(t, c.alarms, s.Alarms.Current.Load().List)
+			require.Equal(t, c.isRefused, err != nil, "%v", err)
 		})
 	}
 }
 
-// A full group refuses only the writes that add to it, both before and after its alarm is raised.
+// A full group refuses only the writes that add to it, and raises no alarm.
 func TestFullGroupLeavesOthersWritable(t *testing.T) {
 	routes, err := route.Parse("events#events", "/registry")
 	require.NoError(t, err)
@@ -355,7 +357,8 @@ func TestFullGroupLeavesOthersWritable(t *testing.T) {
 		require.NoError(t, err)
 		_, err = pb.NewKVClient(conn).Put(testContext(t), kvreq.PutOf("/registry/events/a/b"))
 		requireRefusal(t, rpctypes.ErrGRPCNoSpace, err)
-		require.True(t, s.QuotaReached())
+		require.Contains(t, fmt.Sprint(status.Convert(err).Details()), "the quota of group events")
+		require.False(t, s.QuotaReached())
 	}
 }
 

@@ -78,7 +78,7 @@ type Config struct {
 	ProductVersion string
 	// QuotaBytes limits the total size of all versions of all keys. A negative value means no limit.
 	QuotaBytes int64
-	// GroupQuotaBytes holds the quotas of individual groups, by group name.
+	// GroupQuotaBytes holds the quotas of individual groups, by group name. See gateway/internal/groupquota.
 	GroupQuotaBytes map[string]int64
 
 	// CorruptCheckTime is the interval at which the leader compares the members' data. 0 disables the check.
@@ -138,7 +138,7 @@ type Config struct {
 	TracerProvider trace.TracerProvider
 	// TracesPerMillion is the sampling rate for calls that arrive without a trace context.
 	TracesPerMillion int32
-	// Routes is the table that assigns keys to raft groups. It is used for quotas, alarms and request counters.
+	// Routes is the table that assigns keys to raft groups. It is used for quotas and request counters.
 	Routes *route.Table
 
 	// ExtensiveMetrics adds histograms of the time that calls take.

@@ -39,12 +39,6 @@ func newServerMetrics(cfg *Config, c *grpccodec.Codec, conns *entrance.Limiter, 
 		Namespace: "etcd", Subsystem: "server", Name: "quota_backend_bytes",
 		Help: "Current backend storage quota size in bytes.",
 	}).Set(float64(cfg.QuotaBytes))
-	groupQuotas := auto.NewGaugeVec(prometheus.GaugeOpts{
-		Name: "pebbledash_gateway_group_quota_bytes", Help: "Quota of a group that is named in --group-quota-backend-bytes.",
-	}, []string{"group"})
-	for name, n := range cfg.GroupQuotaBytes {
-		groupQuotas.WithLabelValues(name).Set(float64(n))
-	}
 	_ = reg.Register(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Namespace: "etcd_debugging", Subsystem: "auth", Name: "revision",
 		Help: "The current revision of auth store.",

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"log/slog"
 	"math"
 	"net"
 	"net/http"
@@ -17,8 +18,10 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
+	"github.com/pebbledash/pebbledash/gateway/controlplanes"
 	"github.com/pebbledash/pebbledash/gateway/internal/alarms"
 	"github.com/pebbledash/pebbledash/gateway/internal/call"
+	"github.com/pebbledash/pebbledash/gateway/internal/groupquota"
 	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/gateway/internal/loopback"
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
@@ -59,6 +62,7 @@ type Server struct {
 	claims      *call.Claims
 	refusals    *call.RefusalLog
 	interceptor *call.Interceptor
+	groupQuotas *groupquota.Limiter
 
 	mux *connmux.Mux
 	// grpc serves clients.
@@ -118,7 +122,11 @@ func New(cfg Config, store Store) *Server {
 	})
 	s.metrics = newServerMetrics(&cfg, s.codec, s.mux.Connections(), s.Users)
 	registerMemoryMetrics(cfg.Registerer, s.memory)
-	s.Alarms = alarms.New(store, cfg.Routes, cfg.Logger, s.metrics.alarms)
+	s.Alarms = alarms.New(store, cfg.Logger, s.metrics.alarms)
+	s.groupQuotas = groupquota.New(store, groupquota.Config{
+		Routes: cfg.Routes, QuotaBytes: cfg.QuotaBytes, GroupQuotaBytes: cfg.GroupQuotaBytes, Registerer: cfg.Registerer,
+		OnRefusal: func(group string) { s.refusals.Add("the quota of a group is used up", slog.String("group", group)) },
+	})
 	s.stalls = stall.NewMonitor(s.Log, s.Clock, s.metrics.stalledStreams)
 	s.interceptor = s.newInterceptor()
 	s.grpc = s.newGRPCServer()
@@ -323,14 +331,26 @@ func (s *Server) RecordsChanged(table string) {
 		s.Alarms.Load()
 	case auth.Table:
 		s.Users.Invalidate()
+	case controlplanes.Table:
+		s.reloadGroupQuotas()
 	}
 }
 
-// ReloadRecords refreshes the cached alarms and users. At startup, first register [Server.RecordsChanged] with the
+func (s *Server) reloadGroupQuotas() {
+	if err := s.groupQuotas.Reload(); err != nil && !s.IsStopping() {
+		s.Log.Error("cannot read the stored quotas of groups; the earlier quotas stay", "error", err)
+	}
+}
+
+// GroupQuotaBytes returns the quota of a raft group at this moment, or 0 if it has none.
+func (s *Server) GroupQuotaBytes(group string) int64 { return s.groupQuotas.QuotaBytes(group) }
+
+// ReloadRecords refreshes the cached alarms, users and quotas. At startup, first register [Server.RecordsChanged] with the
 // store. Then call ReloadRecords to pick up any earlier changes.
 func (s *Server) ReloadRecords() {
 	s.Alarms.Load()
 	s.Users.Invalidate()
+	s.reloadGroupQuotas()
 }
 
 // ProgressWanted requests a progress notification from this member's watches on a resource, such as /registry/pods.

@@ -67,7 +67,7 @@ func (s *Server) registerServices() {
 		historypb.RegisterHistoryServer(g, s.history)
 		historypb.RegisterControlPlanesServer(g, &planesvc.ControlPlanesServer{Base: &s.Base, Planes: s.cfg.Planes, Routes: s.cfg.Routes})
 		historypb.RegisterQuotasServer(g, &planesvc.QuotasServer{
-			Base: &s.Base, Store: s.store, PlaneQuotas: s.cfg.PlaneQuotas,
+			Base: &s.Base, Store: s.store, PlaneQuotas: s.cfg.PlaneQuotas, GroupQuotas: s.groupQuotas,
 		})
 		historypb.RegisterPurgeServer(g, &historysvc.PurgeServer{Base: &s.Base, Store: s.store, Mirror: s.cfg.Mirror, Purger: s.cfg.Purger})
 		searchpb.RegisterSearchServer(g, s.search)
@@ -86,6 +86,7 @@ func (s *Server) newKVService() *kvsvc.Server {
 		Codec:            s.codec,
 		Stalls:           s.stalls,
 		Resources:        s.resourceWatches,
+		GroupQuotas:      s.groupQuotas,
 		Admission:        s.cfg.Admission,
 		MaxRequestBytes:  s.cfg.MaxRequestBytes,
 		MaxTxnOps:        s.cfg.MaxTxnOps,
@@ -93,7 +94,6 @@ func (s *Server) newKVService() *kvsvc.Server {
 		RequestTimeout:   s.cfg.RequestTimeout,
 		ElectionTimeout:  s.cfg.ElectionTimeout,
 		QuotaBytes:       s.cfg.QuotaBytes,
-		GroupQuotaBytes:  s.cfg.GroupQuotaBytes,
 		PlaneQuotas:      s.cfg.PlaneQuotas,
 		Routes:           s.cfg.Routes,
 	})

@@ -13,8 +13,8 @@ import (
 // ErrFull means that a control plane's quota has no room for a write.
 var ErrFull = errors.New("the control plane has reached its quota")
 
-// ampleFactor is how many writes of one size must fit a quota for such a write to need no [Reservation].
-const ampleFactor = 1024
+// AmpleFactor is how many writes of one size must fit a quota for such a write to need no [Reservation].
+const AmpleFactor = 1024
 
 // Admits reports whether a write of the given size is far from the quota of each control plane in which it may put a
 // key. Any other write must call [Meter.Reserve]. Admits does not block.
@@ -33,7 +33,7 @@ func (m *Meter) CountRefusal(op evaluate.Op, bytes int64) {
 func (m *Meter) tightAccount(op evaluate.Op, bytes int64) (tightest *account) {
 	switch op := op.(type) {
 	case *evaluate.Put:
-		if a := m.accountOf(op.Key); a != nil && a.quotaBytes.Load() > 0 && (op.IgnoreValue || a.roomBytes() < ampleFactor*bytes) {
+		if a := m.accountOf(op.Key); a != nil && a.quotaBytes.Load() > 0 && (op.IgnoreValue || a.roomBytes() < AmpleFactor*bytes) {
 			return a
 		}
 	case *evaluate.Txn:

@@ -14,17 +14,24 @@ import (
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
-// Table is the table of records with the quotas that were set at run time. A row's key is a prefix or defaultRow, and
-// its value is the number of bytes in decimal. This is part of the file format, and should not be changed.
+// Table is the table of records with the quotas that were set at run time. A row's key is a prefix, defaultRow, or
+// GroupTag and a name. Its value is the number of bytes in decimal. This is part of the file format, and should not be
+// changed.
 const Table = snapshot.QuotasTable
 
 const defaultRow = "*"
+
+// GroupTag and the name of a raft group stand for that group's quota, in place of a prefix. No prefix begins like this, so
+// a member that knows only control planes applies such a quota to none.
+const GroupTag = "group:"
 
 // The values of historypb.Quota.Origin.
 const (
 	OriginCommand = "command"
 	OriginFlag    = "flag"
 	OriginDefault = "default"
+	// OriginBuiltIn is for a raft group whose quota nobody has set.
+	OriginBuiltIn = "built-in"
 )
 
 // Row returns the row of [Table] for a quota. The prefix "" stands for the default.
@@ -38,24 +45,37 @@ func PrefixOfRow(key string) route.Prefix { return route.Prefix(strings.TrimPref
 // RecordsFunc reads a table of records; see member.Member.Records.
 type RecordsFunc = func(table string) (version int64, rows map[string][]byte, err error)
 
-// Reload applies the quotas in [Table]. After an error, the earlier quotas stay.
+// ReadStored returns the quotas in [Table]: those of control planes, and those of raft groups by name.
+func ReadStored(records RecordsFunc) (planes Quotas, groups map[string]int64, err error) {
+	_, rows, err := records(Table)
+	if err != nil {
+		return nil, nil, err
+	}
+	planes = Quotas{}
+	groups = map[string]int64{}
+	for key, row := range rows {
+		bytes, err := strconv.ParseInt(string(row), 10, 64)
+		if err != nil {
+			return nil, nil, fmt.Errorf("the stored quota of %q is malformed; set it again: %w", key, err)
+		}
+		if name, isGroup := strings.CutPrefix(key, GroupTag); isGroup {
+			groups[name] = bytes
+		} else {
+			planes[PrefixOfRow(key)] = bytes
+		}
+	}
+	return planes, groups, nil
+}
+
+// Reload applies the quotas of control planes in [Table]. After an error, the earlier quotas stay.
 func (m *Meter) Reload(records RecordsFunc) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	_, rows, err := records(Table)
-	if err != nil {
+	stored, _, err := ReadStored(records)
+	if err != nil || maps.Equal(stored, m.storedQuotas) {
 		return err
 	}
-	stored := Quotas{}
 	merged := Quotas{}
-	for key, row := range rows {
-		if stored[PrefixOfRow(key)], err = strconv.ParseInt(string(row), 10, 64); err != nil {
-			return fmt.Errorf("the stored quota of %q is malformed; set it again: %w", key, err)
-		}
-	}
-	if maps.Equal(stored, m.storedQuotas) {
-		return nil
-	}
 	maps.Copy(merged, m.flagQuotas)
 	maps.Copy(merged, stored)
 	if !m.hasQuotas() {

@@ -1197,7 +1197,8 @@ func (*ListQuotasRequest) Descriptor() ([]byte, []int) {
 
 type ListQuotasResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// quotas has the default, and each control plane that has keys or a quota of its own, sorted by prefix.
+	// quotas has the default, and each control plane that has keys or a quota of its own, sorted by prefix. The
+	// raft groups follow.
 	Quotas        []*Quota `protobuf:"bytes,1,rep,name=quotas,proto3" json:"quotas,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1242,12 +1243,12 @@ func (x *ListQuotasResponse) GetQuotas() []*Quota {
 
 type Quota struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// prefix is empty for the default.
+	// prefix is empty for the default, and "group:NAME" for a raft group.
 	Prefix string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// quota_bytes is 0 if there is no quota.
 	QuotaBytes int64 `protobuf:"varint,2,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
 	UsedBytes  int64 `protobuf:"varint,3,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
-	// origin is "command", "flag" or "default".
+	// origin is "command", "flag", "default", or "built-in" for a raft group whose quota nobody has set.
 	Origin string `protobuf:"bytes,4,opt,name=origin,proto3" json:"origin,omitempty"`
 	// unset_quota_bytes is the quota that would apply without the stored one. An older member does not set it.
 	UnsetQuotaBytes int64 `protobuf:"varint,5,opt,name=unset_quota_bytes,json=unsetQuotaBytes,proto3" json:"unset_quota_bytes,omitempty"`
@@ -1322,7 +1323,7 @@ func (x *Quota) GetUnsetQuotaBytes() int64 {
 
 type SetQuotaRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// prefix is empty for the default.
+	// prefix is empty for the default, and "group:NAME" for a raft group.
 	Prefix string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// quota_bytes is 0 for no quota.
 	QuotaBytes int64 `protobuf:"varint,2,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`

@@ -402,11 +402,11 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Quotas shows and changes the quotas of control planes. It is for root only.
+// Quotas shows and changes the quotas of control planes and of raft groups. It is for root only.
 type QuotasClient interface {
 	// List returns the quotas that apply at this member.
 	List(ctx context.Context, in *ListQuotasRequest, opts ...grpc.CallOption) (*ListQuotasResponse, error)
-	// Set stores a quota in the cluster. It overrides the same entry of the members' --control-plane-quota-bytes.
+	// Set stores a quota in the cluster. It overrides the same entry of the members' flags.
 	Set(ctx context.Context, in *SetQuotaRequest, opts ...grpc.CallOption) (*SetQuotaResponse, error)
 }
 
@@ -442,11 +442,11 @@ func (c *quotasClient) Set(ctx context.Context, in *SetQuotaRequest, opts ...grp
 // All implementations must embed UnimplementedQuotasServer
 // for forward compatibility.
 //
-// Quotas shows and changes the quotas of control planes. It is for root only.
+// Quotas shows and changes the quotas of control planes and of raft groups. It is for root only.
 type QuotasServer interface {
 	// List returns the quotas that apply at this member.
 	List(context.Context, *ListQuotasRequest) (*ListQuotasResponse, error)
-	// Set stores a quota in the cluster. It overrides the same entry of the members' --control-plane-quota-bytes.
+	// Set stores a quota in the cluster. It overrides the same entry of the members' flags.
 	Set(context.Context, *SetQuotaRequest) (*SetQuotaResponse, error)
 	mustEmbedUnimplementedQuotasServer()
 }

@@ -123,11 +123,24 @@ groups:
           runbook: docs/alerts.md#quota
           description: Past it nothing may grow until space is freed and the alarm is disarmed.
       - alert: PebbledashGroupQuotaNearlyReached
-        expr: pebbledash_member_group_versions_bytes{job="pebbledash"} / on (job, instance, group) pebbledash_gateway_group_quota_bytes{job="pebbledash"} > 0.8
+        expr: pebbledash_member_group_versions_bytes{job="pebbledash"} / on (job, instance, group) (pebbledash_gateway_group_quota_bytes{job="pebbledash"} > 0) > 0.8
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Group {{ $labels.group }} has used {{ $value | humanizePercentage }} of its --group-quota-backend-bytes on {{ $labels.instance }}."
+          summary: "Group {{ $labels.group }} has used {{ $value | humanizePercentage }} of its quota on {{ $labels.instance }}."
+          runbook: docs/alerts.md#quota
+      - alert: PebbledashEventsRefused
+        expr: sum by (job) (increase(pebbledash_gateway_group_refused_total{job="pebbledash",group="events"}[5m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The quota of the group events refuses writes."
+          runbook: docs/alerts.md#quota
+          description: Other resources are not affected. Room returns by itself when the events have expired and are compacted.
+      - alert: PebbledashGroupQuotaReached
+        expr: sum by (job, group) (increase(pebbledash_gateway_group_refused_total{job="pebbledash",group!="events"}[5m])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The quota of the group {{ $labels.group }} refuses writes."
           runbook: docs/alerts.md#quota
       - alert: PebbledashControlPlaneQuotaNearlyReached
         expr: max by (job, prefix) (max_over_time(pebbledash_controlplanes_size_bytes{job="pebbledash"}[10m]) / (pebbledash_controlplanes_quota_bytes{job="pebbledash"} > 0)) > 0.8

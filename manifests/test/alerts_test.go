@@ -34,6 +34,8 @@ const healthySeries = `load 1m
 	pebbledash:quota_used:ratio{job="pebbledash",instance="m1"} 0.2+0x60
 	pebbledash_member_group_versions_bytes{job="pebbledash",instance="m1",group="core"} 900+0x60
 	pebbledash_gateway_group_quota_bytes{job="pebbledash",instance="m1",group="events"} 100+0x60
+	pebbledash_gateway_group_quota_bytes{job="pebbledash",instance="m1",group="core"} 0+0x60
+	pebbledash_gateway_group_refused_total{job="pebbledash",instance="m1",group="events"} 7+0x60
 	pebbledash_controlplanes_quota_bytes{job="pebbledash",instance="m1",prefix="/a"} 100+0x60
 	pebbledash_controlplanes_quota_bytes{job="pebbledash",instance="m1",prefix="/free"} 0+0x60
 	pebbledash_controlplanes_size_bytes{job="pebbledash",instance="m1",prefix="/free"} 900+0x60
@@ -104,6 +106,8 @@ var faultySeries = map[string]string{
 		"\tpebbledash_flowcontrol_request_wait_duration_seconds_bucket{job=\"pebbledash\",instance=\"m2\",priority_level=\"lists\",le=\"+Inf\"} 0+60x60",
 	"PebbledashConnectionsRefused": `pebbledash_gateway_refused_connections_total{job="pebbledash",instance="m2"} 0+1x60`,
 
+	"PebbledashEventsRefused":                  `pebbledash_gateway_group_refused_total{job="pebbledash",instance="m2",group="events"} 0+1x60`,
+	"PebbledashGroupQuotaReached":              `pebbledash_gateway_group_refused_total{job="pebbledash",instance="m2",group="pods"} 0+1x60`,
 	"PebbledashControlPlaneQuotaNearlyReached": `pebbledash_controlplanes_size_bytes{job="pebbledash",instance="m1",prefix="/a"} 85+0x60`,
 	"PebbledashControlPlaneQuotaReached":       `pebbledash_controlplanes_refused_total{job="pebbledash",instance="m1",prefix="/a"} 0+1x60`,
 

@@ -36,26 +36,19 @@ func (k Kind) String() string {
 type Alarm struct {
 	Kind   Kind
 	Member uint64
-	// Group is the name of the group that has reached its quota. It is empty if the alarm concerns the whole store.
-	Group string
 }
 
 // Row returns the name of the alarm's row in Table.
 func (a Alarm) Row() string {
-	row := a.Kind.String() + "/" + strconv.FormatUint(a.Member, 16)
-	if a.Group != "" {
-		row += "/" + a.Group
-	}
-	return row
+	return a.Kind.String() + "/" + strconv.FormatUint(a.Member, 16)
 }
 
 // Parse returns the alarm that a row's name encodes, or false if the name is invalid.
 func Parse(row string) (a Alarm, ok bool) {
-	kind, rest, _ := strings.Cut(row, "/")
-	id, group, _ := strings.Cut(rest, "/")
+	kind, id, _ := strings.Cut(row, "/")
 	k := slices.Index(kinds[:], kind)
 	member, err := strconv.ParseUint(id, 16, 64)
-	return Alarm{Kind(k), member, group}, k > 0 && err == nil
+	return Alarm{Kind(k), member}, k > 0 && err == nil
 }
 
 // In etcd's alarm bucket the values are empty. The keys are encoded etcdserverpb.AlarmMember messages.
@@ -65,13 +58,12 @@ const (
 	fieldKind   = 2
 )
 
-// Buckets converts the alarm table to etcd's alarm bucket. It omits alarms for group quotas, because etcd has no such
-// quotas. A restored cluster raises these alarms again if necessary.
+// Buckets converts the alarm table to etcd's alarm bucket.
 func Buckets(rows map[string][]byte) map[string]map[string][]byte {
 	out := map[string][]byte{}
 	for row := range rows {
 		a, ok := Parse(row)
-		if !ok || a.Group != "" {
+		if !ok {
 			continue
 		}
 		var key []byte

@@ -13,7 +13,7 @@ import (
 func TestRows(t *testing.T) {
 	for _, a := range []alarm.Alarm{
 		{Kind: alarm.NoSpace, Member: 0xab},
-		{Kind: alarm.NoSpace, Member: 1 << 63, Group: "events"},
+		{Kind: alarm.NoSpace, Member: 1 << 63},
 		{Kind: alarm.Corrupt},
 	} {
 		got, ok := alarm.Parse(a.Row())
@@ -21,7 +21,7 @@ func TestRows(t *testing.T) {
 		require.Equal(t, a, got)
 		require.Equal(t, pb.AlarmType(a.Kind).String(), a.Kind.String())
 	}
-	for _, row := range []string{"", "NOSPACE", "NOSPACE/", "NOSPACE/x", "NONE/1", "/1", "3/1"} {
+	for _, row := range []string{"", "NOSPACE", "NOSPACE/", "NOSPACE/x", "NONE/1", "/1", "3/1", "NOSPACE/1/events"} {
 		_, ok := alarm.Parse(row)
 		require.False(t, ok, row)
 	}

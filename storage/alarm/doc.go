@@ -4,9 +4,9 @@
 //
 // Rows have empty values. A row's name describes the alarm. These names are stored on disk, and should not be changed:
 //
-//	NOSPACE/<member>            the store has reached its quota
-//	NOSPACE/<member>/<group>    a group has reached its quota
-//	CORRUPT/<member>            the member's data is corrupt
+//	NOSPACE/<member>    the store has reached its quota
+//	CORRUPT/<member>    the member's data is corrupt
 //
-// Member IDs are hexadecimal.
+// Member IDs are hexadecimal. Other rows are no alarms. That includes NOSPACE/<member>/<group>, which v0.4.0 stores at
+// a group's quota.
 package alarm

@@ -200,7 +200,7 @@ func TestSnapshot(t *testing.T) {
 	})
 }
 
-// TestSnapshotAlarms: a restore keeps the alarms, except the alarms for group quotas.
+// TestSnapshotAlarms: a restore keeps the alarms, except those that v0.4.0 stored for group quotas.
 func TestSnapshotAlarms(t *testing.T) {
 	m := start(t, engine.NewMem(), nil)
 	_, err := m.WriteRecords(t.Context(), alarm.Table, 0, []mvcc.RecordWrite{

@@ -50,7 +50,7 @@
 //	planes.go     the set of control planes in a store, and how they are recognised
 //	resource.go   the path for a resource's name (PathOf); lists of built-in and ephemeral resources
 //	spelling.go   the other spellings of a name (Resolve), and the one for people (KubectlName)
-//	resources.go  IDs for a Table's resources, used in metrics
+//	resources.go  IDs for a Table's resources, used in metrics; the group of a resource
 //	settings.go   per-resource settings, such as --watch-cache-sizes=pods#5000
 //
 // # Invariants

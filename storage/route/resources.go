@@ -47,3 +47,19 @@ func (r *Resources) Names() []string { return slices.Clone(r.names) }
 
 // Of returns the index in [Resources.Names] of the resource that a key belongs to. It does not allocate.
 func (r *Resources) Of(key []byte) int { return r.numbers[r.table.find(key)] }
+
+// GroupWithOnly returns the group that owns the resource at a path, such as "events", if that group has no other keys.
+func (t *Table) GroupWithOnly(path string) (Group, bool) {
+	r := t.Resources()
+	number := slices.Index(r.names, path)
+	at := slices.Index(r.numbers, number)
+	if at < 0 || number == Other {
+		return Group{}, false
+	}
+	for i, owner := range t.owners {
+		if owner == t.owners[at] && r.numbers[i] != number {
+			return Group{}, false
+		}
+	}
+	return t.groups[slices.IndexFunc(t.groups, func(g Group) bool { return g.ID == t.owners[at] })], true
+}

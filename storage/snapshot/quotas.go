@@ -9,7 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// QuotasTable is the table of records with the stored quotas of control planes. gateway/controlplanes defines its rows.
+// QuotasTable is the table of records with the stored quotas of control planes and raft groups. gateway/controlplanes
+// defines its rows.
 const QuotasTable = "quotas"
 
 // rowQuotas is the row of the bucket "meta" that holds [Quotas]. etcd keeps it, and does not use it.
@@ -44,7 +45,7 @@ func addQuotas(meta map[string][]byte, view *mvcc.View) error {
 	return err
 }
 
-// Quotas returns the stored quotas of control planes. A file from etcd has none.
+// Quotas returns the stored quotas. A file from etcd has none.
 func (f *File) Quotas() (q Quotas, err error) {
 	err = f.view(func(tx *bbolt.Tx) error {
 		if row := metaRow(tx, rowQuotas); row != nil {

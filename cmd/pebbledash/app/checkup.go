@@ -23,7 +23,7 @@ func (s *memberServer) startCheckup(version string) {
 			left, total, _, err = engine.SpaceLeft(engine.OSFS(), env.Config.DataDir)
 			return left, total, err
 		},
-		QuotaBytes: cmp.Or(env.Config.QuotaBytes, gateway.DefaultQuotaBytes), GroupQuotaBytes: env.Config.GroupQuotaBytes,
+		QuotaBytes: cmp.Or(env.Config.QuotaBytes, gateway.DefaultQuotaBytes), GroupQuotaBytes: s.gateway.GroupQuotaBytes,
 		MoreFindings: func() []checkup.Finding {
 			return slices.Concat(s.directoryFindings(), s.planeFindings(), s.clientCertFindings(), s.securityFindings(), s.mirrorFindings())
 		},

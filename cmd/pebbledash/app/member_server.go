@@ -134,7 +134,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 	s.audit = openAudit(env, s.member, s.planes, s.ownedPlanes)
 	s.gateway = gateway.New(s.gatewayConfig(ver, limits, tokens), s.member)
 	s.atomicGateway.Store(s.gateway)
-	// Reload the alarms and users, in case they have changed. While s.atomicGateway was nil, recordsChanged dropped all
+	// Reload the alarms, users and quotas, in case they have changed. While s.atomicGateway was nil, recordsChanged dropped all
 	// notifications.
 	s.gateway.ReloadRecords()
 	s.reloadQuotas()

@@ -17,7 +17,6 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
-	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // Set is an immutable set of raised alarms.
@@ -25,8 +24,6 @@ type Set struct {
 	List []alarm.Alarm
 	// NoSpace is set if the whole store is out of quota.
 	NoSpace bool
-	// Groups holds the groups that are out of quota.
-	Groups  mvcc.GroupSet
 	Corrupt bool
 }
 
@@ -40,7 +37,6 @@ type Store interface {
 // Cache caches the cluster's alarms. It reads them from this member's state.
 type Cache struct {
 	store   Store
-	routes  *route.Table
 	log     *slog.Logger
 	gauge   *prometheus.GaugeVec
 	Current atomic.Pointer[Set]
@@ -52,8 +48,8 @@ type Cache struct {
 }
 
 // New returns a cache that holds the store's current alarms.
-func New(store Store, routes *route.Table, log *slog.Logger, gauge *prometheus.GaugeVec) *Cache {
-	a := &Cache{store: store, routes: routes, log: log, gauge: gauge, RaiseSem: make(chan struct{}, 1)}
+func New(store Store, log *slog.Logger, gauge *prometheus.GaugeVec) *Cache {
+	a := &Cache{store: store, log: log, gauge: gauge, RaiseSem: make(chan struct{}, 1)}
 	a.Current.Store(new(Set))
 	a.Load()
 	return a
@@ -75,15 +71,8 @@ func (a *Cache) Load() {
 			continue
 		}
 		next.List = append(next.List, al)
-		g, found := a.routes.Lookup(al.Group)
-		switch {
-		case al.Kind == alarm.Corrupt:
-			next.Corrupt = true
-		case al.Kind == alarm.NoSpace && al.Group == "":
-			next.NoSpace = true
-		case al.Kind == alarm.NoSpace && found:
-			next.Groups = next.Groups.With(g.ID)
-		}
+		next.Corrupt = next.Corrupt || al.Kind == alarm.Corrupt
+		next.NoSpace = next.NoSpace || al.Kind == alarm.NoSpace
 	}
 	slices.SortFunc(next.List, func(x, y alarm.Alarm) int { return strings.Compare(x.Row(), y.Row()) })
 	if slices.Equal(a.Current.Load().List, next.List) {
@@ -115,58 +104,37 @@ func (s *Set) HasCorruptAlarm(id uint64) bool {
 	})
 }
 
-// Covers reports whether an alarm of any member already forbids the writes that the given NOSPACE alarm would forbid.
-func (s *Set) Covers(noSpace alarm.Alarm) bool {
-	return s.NoSpace || slices.ContainsFunc(s.List, func(a alarm.Alarm) bool { return a.Kind == alarm.NoSpace && a.Group == noSpace.Group })
-}
+// QuotaReached reports whether a NOSPACE alarm is raised.
+func (a *Cache) QuotaReached() bool { return a.Current.Load().NoSpace }
 
-// QuotaReached reports whether a NOSPACE alarm is raised, for the store or for a group.
-func (a *Cache) QuotaReached() bool {
-	now := a.Current.Load()
-	return now.NoSpace || now.Groups != 0
-}
-
-// Members returns the alarms as etcd's AlarmMember messages. Alarms that differ only in their raft group are merged.
+// Members returns the alarms as etcd's AlarmMember messages.
 func (s *Set) Members() []*pb.AlarmMember {
 	var out []*pb.AlarmMember
 	for _, a := range s.List {
-		isSameAlarm := func(m *pb.AlarmMember) bool { return m.MemberID == a.Member && m.Alarm == pb.AlarmType(a.Kind) }
-		if !slices.ContainsFunc(out, isSameAlarm) {
-			out = append(out, &pb.AlarmMember{MemberID: a.Member, Alarm: pb.AlarmType(a.Kind)})
-		}
+		out = append(out, &pb.AlarmMember{MemberID: a.Member, Alarm: pb.AlarmType(a.Kind)})
 	}
 	return out
 }
 
-// Change raises or disarms an alarm, and returns the affected alarms. A member can have the same alarm for several
-// groups, and disarming clears them all.
+// Change raises or disarms an alarm. It returns that alarm, unless there was none to disarm.
 func (a *Cache) Change(ctx context.Context, raise bool, al alarm.Alarm) ([]alarm.Alarm, error) {
 	for {
 		version, rows, err := a.store.LinearizableRecords(ctx, alarm.Table)
 		if err != nil {
 			return nil, err
 		}
-		var changed []alarm.Alarm
-		var writes []mvcc.RecordWrite
-		if _, exists := rows[al.Row()]; raise && !exists {
-			changed = append(changed, al)
-			writes = append(writes, mvcc.RecordWrite{Key: al.Row(), Value: []byte{}})
-		}
-		for row := range rows {
-			if other, ok := alarm.Parse(row); ok && !raise && other.Kind == al.Kind && other.Member == al.Member {
-				changed = append(changed, other)
-				writes = append(writes, mvcc.RecordWrite{Key: row})
-			}
-		}
-		if len(writes) == 0 && raise {
-			return []alarm.Alarm{al}, nil // The alarm is already raised.
-		}
-		if len(writes) == 0 {
+		write := mvcc.RecordWrite{Key: al.Row()}
+		switch _, exists := rows[write.Key]; {
+		case raise && exists:
+			return []alarm.Alarm{al}, nil
+		case raise:
+			write.Value = []byte{}
+		case !exists:
 			return nil, nil
 		}
-		_, err = a.store.WriteRecords(ctx, alarm.Table, version, writes)
+		_, err = a.store.WriteRecords(ctx, alarm.Table, version, []mvcc.RecordWrite{write})
 		if !errors.Is(err, evaluate.ErrRecordsChanged) {
-			return changed, err
+			return []alarm.Alarm{al}, err
 		}
 	}
 }

@@ -81,7 +81,7 @@ func newCluster() *cluster {
 		f := &fake{id: uint64(i + 1), all: c, clock: clock.NewManual(time.Unix(1e9, 0)), metrics: promauto.With(registry), freeBytes: 50 << 30, leader: 1}
 		f.Monitor = New(Config{
 			Source: f, Space: func() (uint64, uint64, error) { return f.freeBytes, 100 << 30, nil }, QuotaBytes: 100,
-			Gatherer: registry, Logger: slog.New(slog.DiscardHandler), Clock: f.clock,
+			GroupQuotaBytes: func(string) int64 { return 0 }, Gatherer: registry, Logger: slog.New(slog.DiscardHandler), Clock: f.clock,
 		})
 		c[i] = f
 	}
@@ -121,6 +121,12 @@ func (f *fake) observeSyncs(slow int) {
 	}
 }
 
+func (f *fake) refuseEvent() {
+	refused := f.metrics.NewCounterVec(prometheus.CounterOpts{Name: groupRefusedMetric}, []string{"group"})
+	refused.WithLabelValues("events").Inc()
+	refused.WithLabelValues("pods")
+}
+
 func (f *fake) calls(method string) prometheus.Counter {
 	return f.metrics.NewCounter(prometheus.CounterOpts{Name: handledMetric, ConstLabels: prometheus.Labels{
 		"grpc_service": "pebbledash.backup.v1.Backup", "grpc_method": method, "grpc_code": "OK",
@@ -145,10 +151,12 @@ func TestFindings(t *testing.T) {
 		{
 			func(c *cluster) {
 				c[0].bytes = 8
-				c[0].cfg.GroupQuotaBytes = map[string]int64{"events": 10}
+				c[0].cfg.GroupQuotaBytes = func(group string) int64 { return map[string]int64{"events": 10}[group] }
 			},
 			"warn [] 80% of the quota of group events is used.",
 		},
+		{func(c *cluster) { c[1].refuseEvent() }, "warn [m2] The quota of group events has refused writes in the last 5 minutes."},
+		{func(c *cluster) { c[1].refuseEvent(); c.advance(2 * shortWindow) }, ""},
 		{func(c *cluster) { c[1].diskErr = errors.New("stalled") }, "bad [m2] The disk does not work: stalled."},
 		{func(c *cluster) { c[1].observeSyncs(toleratedOutliers) }, ""},
 		{func(c *cluster) { c[1].observeSyncs(5) }, "warn [m2] The disk is slow: more than 1% of raft log syncs take longer than half a second."},

@@ -197,17 +197,15 @@ func (c *Cluster) add(m *Member) {
 
 // quotaFindings warns of each quota that is nearly used up.
 func (m *Monitor) quotaFindings() (all []Finding) {
-	check := func(used, quota int64, name, owner, flag string) {
+	check := func(used, quota int64, name, advice string) {
 		if quota > 0 && used*100/quota >= fullPercent {
-			all = append(all, Finding{
-				Level: Warn, Summary: fmt.Sprintf("%d%% of %s is used.", min(100, used*100/quota), name),
-				Advice: "At 100% the " + owner + " accepts no new data. Check what is using the space, or raise " + flag + ".",
-			})
+			all = append(all, Finding{Level: Warn, Summary: fmt.Sprintf("%d%% of %s is used.", min(100, used*100/quota), name), Advice: advice})
 		}
 	}
-	check(m.cfg.Source.Bytes(), m.cfg.QuotaBytes, "the quota", "store", "--quota-backend-bytes")
+	check(m.cfg.Source.Bytes(), m.cfg.QuotaBytes, "the quota",
+		"At 100% the store accepts no new data. Check what is using the space, or raise --quota-backend-bytes.")
 	for _, g := range m.cfg.Source.Groups() {
-		check(g.Bytes, m.cfg.GroupQuotaBytes[g.Name], "the quota of group "+g.Name, "group", "--group-quota-backend-bytes")
+		check(g.Bytes, m.cfg.GroupQuotaBytes(g.Name), "the quota of group "+g.Name, "At 100% this group accepts no new data. "+groupQuotaAdvice)
 	}
 	return all
 }
@@ -237,8 +235,6 @@ func (m *Monitor) alarmFindings(c *Cluster) (all []Finding) {
 			}
 			f.Summary = "The data of member " + name + " differs from that of the others."
 			f.Advice = "Remove every member whose data differs, and run \"etcdctl alarm disarm\". Then add them again as new members."
-		case a.Group != "":
-			f.Summary = "The quota of group " + a.Group + " is used up, so the group accepts no new data."
 		}
 		if !slices.ContainsFunc(all, func(other Finding) bool { return other.Summary == f.Summary }) {
 			all = append(all, f)

@@ -15,13 +15,14 @@ import (
 
 // These are some of the Prometheus metrics that the health checks read.
 const (
-	syncMetric        = "etcd_disk_wal_fsync_duration_seconds"
-	waitMetric        = "pebbledash_flowcontrol_request_wait_duration_seconds"
-	certificateMetric = "pebbledash_serving_certificate_expiration_timestamp_seconds"
-	heldMetric        = "pebbledash_member_held_writes_seconds_total"
-	handledMetric     = "grpc_server_handled_total"
-	changeSetsMetric  = "pebbledash_gateway_sent_change_sets_total"
-	rehearsalMetric   = "pebbledash_gateway_backup_rehearsal_timestamp_seconds"
+	syncMetric         = "etcd_disk_wal_fsync_duration_seconds"
+	waitMetric         = "pebbledash_flowcontrol_request_wait_duration_seconds"
+	certificateMetric  = "pebbledash_serving_certificate_expiration_timestamp_seconds"
+	heldMetric         = "pebbledash_member_held_writes_seconds_total"
+	groupRefusedMetric = "pebbledash_gateway_group_refused_total"
+	handledMetric      = "grpc_server_handled_total"
+	changeSetsMetric   = "pebbledash_gateway_sent_change_sets_total"
+	rehearsalMetric    = "pebbledash_gateway_backup_rehearsal_timestamp_seconds"
 )
 
 const (
@@ -107,6 +108,9 @@ var rules = []rule{
 const overloadAdvice = "To see which client sends the requests, open /debug/flowcontrol/ on --listen-metrics-urls. " +
 	"Slow that client down, or raise --max-requests-inflight and --max-mutating-requests-inflight."
 
+const groupQuotaAdvice = "Room returns by itself once objects have expired or were deleted, and are compacted. Look for the client " +
+	"that writes them, or raise the quota: see \"pebbledash quota list\". The built-in quota of events grows with --quota-backend-bytes."
+
 // sample holds the values of the metrics at one time.
 type sample struct {
 	at time.Time
@@ -128,6 +132,7 @@ func newSample(at time.Time, families []*dto.MetricFamily) *sample {
 		at: at, series: map[string]map[string]float64{}, syncs: map[float64]float64{}, waits: map[float64]float64{}, certExpiry: map[string]time.Time{},
 	}
 	s.series[heldMetric] = map[string]float64{}
+	s.series[groupRefusedMetric] = map[string]float64{}
 	for _, r := range rules {
 		s.series[r.metric] = map[string]float64{}
 	}
@@ -222,6 +227,7 @@ func (s *sample) addFindings(r *Report, ago func(time.Duration) *sample) {
 			"they run.", Advice: overloadAdvice})
 	}
 	s.addHeldFindings(r, ago(shortWindow))
+	s.addGroupQuotaFindings(r, ago(shortWindow))
 	for _, rule := range rules {
 		for labels, value := range s.series[rule.metric] {
 			if rule.window > 0 {
@@ -282,6 +288,19 @@ func (s *sample) addHeldFindings(r *Report, older *sample) {
 		Advice: "They came faster than the cluster can store them, so other resources went first. Slow down their client, " +
 			"or give the members faster disks, links or processors. The member's log names the control plane.",
 	})
+}
+
+// addGroupQuotaFindings reports the raft groups whose quotas have refused writes since the older sample.
+func (s *sample) addGroupQuotaFindings(r *Report, older *sample) {
+	refused := s.series[groupRefusedMetric]
+	for _, labels := range slices.Sorted(maps.Keys(refused)) {
+		if refused[labels] > older.series[groupRefusedMetric][labels] {
+			r.Findings = append(r.Findings, Finding{
+				Level: Warn, Summary: "The quota of group " + strings.TrimSuffix(labels, ",") + " has refused writes in the last 5 minutes.",
+				Advice: "Other groups are not affected. " + groupQuotaAdvice,
+			})
+		}
+	}
 }
 
 // ClientCertFinding returns the finding for a client's certificate with the given time left, if it expires soon.

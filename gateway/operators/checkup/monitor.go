@@ -43,7 +43,7 @@ type Source interface {
 	AskReport(ctx context.Context, id uint64) ([]byte, error)
 }
 
-// Config configures a Monitor. All fields except the quotas and MoreFindings are required.
+// Config configures a Monitor. All fields except QuotaBytes and MoreFindings are required.
 type Config struct {
 	Source Source
 	// Space returns the free and the total bytes of the data directory's file system, or zeros if they are
@@ -51,8 +51,8 @@ type Config struct {
 	Space func() (left, total uint64, err error)
 	// QuotaBytes is the storage quota of the whole store. Zero or less means no quota.
 	QuotaBytes int64
-	// GroupQuotaBytes holds the quotas of individual groups, by group name. It may be nil.
-	GroupQuotaBytes map[string]int64
+	// GroupQuotaBytes returns the quota of a raft group, or 0 if it has none.
+	GroupQuotaBytes func(group string) int64
 	// MoreFindings returns further problems of this member.
 	MoreFindings func() []Finding
 	Version      string

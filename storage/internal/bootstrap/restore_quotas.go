@@ -9,14 +9,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
-// restoreQuotas restores the stored quotas of control planes from cfg.File, whose newest version has the given revision.
+// restoreQuotas restores the stored quotas from cfg.File, whose newest version has the given revision.
 func restoreQuotas(cfg RestoreConfig, to *mvcc.Restore, newestRevision int64) error {
 	quotas, err := cfg.File.Quotas()
 	if err != nil || len(quotas.Rows) == 0 {
 		return err
 	}
 	if !quotas.AreCurrent(newestRevision) {
-		cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)).Warn("dropping the stored quotas of control planes, because etcd has run without them",
+		cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)).Warn("dropping the stored quotas, because etcd has run without them",
 			"quota_bytes", quotas.Rows, "remedy", `store them again with "pebbledash quota set"`)
 		return nil
 	}

@@ -49,7 +49,9 @@ func (o *GroupOptions) AddFlags(fs *pflag.FlagSet) {
 		"Additional client URLs for each raft group, as group=url,group=url. Use them in kube-apiserver's "+
 			"--etcd-servers-overrides. Every URL serves all keys, not only its group's keys. May be repeated.")
 	fs.StringToInt64Var(&o.QuotaBytes, "group-quota-backend-bytes", nil,
-		"Quotas of raft groups, as group=bytes,group=bytes. A group that reaches its quota refuses puts; other groups are not affected.")
+		"Quotas of raft groups, as group=bytes,group=bytes. A group that reaches its quota refuses puts; other groups are not affected. "+
+			"By default only events have one: half of what the other groups leave of --quota-backend-bytes. "+
+			"\"pebbledash quota set\" overrides it without a restart.")
 	fs.BoolVar(&o.SpreadLeaders, "spread-leaders", o.SpreadLeaders,
 		"Distribute the groups' leaders over the members. By default one member leads all groups.")
 }

@@ -146,7 +146,7 @@ func TestFailedWrites(t *testing.T) {
 // TestMetrics starts a single member and a cluster of three, and runs all checks on their metrics.
 func TestMetrics(t *testing.T) {
 	binary := server.PebbledashOnly(t)
-	one := runAndScrape(t, binary, 1, "--group-quota-backend-bytes=events=1000000000")[0]
+	one := runAndScrape(t, binary, 1)[0]
 	three := runAndScrape(t, binary, 3, longElectionTimeoutFlag)
 	t.Run("etcd", func(t *testing.T) { testEtcd(t, append(three, one)) })
 	t.Run("mixin", func(t *testing.T) { testMixin(t, one, three) })

@@ -38,6 +38,7 @@ func TestQuotaFallsBelowSizeOnlyByForce(t *testing.T) {
 func TestRestoresKeepStoredQuotas(t *testing.T) {
 	t.Parallel()
 	m := startAboveFlagQuota(t)
+	m.run("quota", "set", "group:pods", "5Mi")
 	repository := "--repository=" + t.TempDir()
 	files := t.TempDir()
 	m.run("backup", "create", repository)
@@ -67,6 +68,7 @@ func TestRestoresKeepStoredQuotas(t *testing.T) {
 		m.run(append(tc.args, "--data-dir="+m.DataDir(), "--initial-cluster=default="+m.PeerURL(), "--initial-advertise-peer-urls="+m.PeerURL())...)
 		require.NoError(t, m.Restart(t.Context()))
 		require.Regexp(t, `/a .* `+tc.quota+` +command`, m.run("quota", "list"), tc.args)
+		require.Regexp(t, `group:pods .* 5.0 MiB +command`, m.run("quota", "list"), tc.args)
 		m.run("quota", "set", "/a", "3Mi")
 	}
 }

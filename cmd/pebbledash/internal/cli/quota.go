@@ -33,19 +33,20 @@ const defaultQuotaName = "default"
 const quotaTimeout = time.Minute
 
 func newQuotaCommand(environ []string) *cobra.Command {
-	cmd := subcommand.New("quota", "Show and change the quotas of control planes, without restarts")
+	cmd := subcommand.New("quota", "Show and change the quotas of control planes and raft groups, without restarts")
 	cmd.Long = `The cluster stores the quotas that you set here. Each overrides the same entry of the members'
---control-plane-quota-bytes. Only root may run these commands.
+--control-plane-quota-bytes or --group-quota-backend-bytes. Only root may run these commands.
 
     pebbledash quota set /team-a 2Gi
     pebbledash quota set default 1Gi       # for control planes without a quota of their own
+    pebbledash quota set group:events 1Gi  # for a raft group
     pebbledash quota unset /team-a`
-	set := newQuotaSubcommand(environ, "set PREFIX|default SIZE", "Set a quota; 0 means no limit", (*quotaRun).set)
-	set.Flags().Bool("force", false, "Set the quota even if a control plane is already larger, or if the prefix has no keys yet.")
-	unset := newQuotaSubcommand(environ, "unset PREFIX|default", "Return to the quota of the members' flag, or to the default", (*quotaRun).unset)
-	unset.Flags().Bool("force", false, "Remove the quota even if a control plane is larger than the quota that then applies.")
+	set := newQuotaSubcommand(environ, "set PREFIX|default|group:NAME SIZE", "Set a quota; 0 means no limit", (*quotaRun).set)
+	set.Flags().Bool("force", false, "Set the quota even if a control plane or a group is already larger, or if the prefix has no keys yet.")
+	unset := newQuotaSubcommand(environ, "unset PREFIX|default|group:NAME", "Return to the quota of the members' flag, or to the default", (*quotaRun).unset)
+	unset.Flags().Bool("force", false, "Remove the quota even if a control plane or a group is larger than the quota that then applies.")
 	cmd.AddCommand(set, unset,
-		newQuotaSubcommand(environ, "list", "List the size and the quota of each control plane", func(q *quotaRun, _ context.Context, _ []string) error {
+		newQuotaSubcommand(environ, "list", "List the size and the quota of each control plane and raft group", func(q *quotaRun, _ context.Context, _ []string) error {
 			warnOfExceededQuotas(q.cmd.ErrOrStderr(), q.quotas)
 			return q.print(q.quotas...)
 		}))
@@ -150,13 +151,18 @@ func (q *quotaRun) askMembers(ctx context.Context) ([]memberQuotas, error) {
 	return all, nil
 }
 
+func isGroupQuota(prefix string) bool { return strings.HasPrefix(prefix, controlplanes.GroupTag) }
+
 func parseQuotaPrefix(text string) (string, error) {
 	if text == defaultQuotaName {
 		return "", nil
 	}
+	if isGroupQuota(text) {
+		return text, nil
+	}
 	prefix, err := route.ParsePrefix(text)
 	if err != nil || !strings.HasPrefix(text, "/") {
-		return "", fmt.Errorf("%q is not the prefix of one control plane, such as /team-a, or the word %s", text, defaultQuotaName)
+		return "", fmt.Errorf("%q is not the prefix of one control plane, such as /team-a, a raft group, such as group:events, or the word %s", text, defaultQuotaName)
 	}
 	return string(prefix), nil
 }
@@ -168,6 +174,9 @@ func (q *quotaRun) set(ctx context.Context, args []string) error {
 	bytes, sizeErr := bytesize.Parse(args[1])
 	if err := cmp.Or(err, sizeErr); err != nil {
 		return subcommand.UsageError{Err: err}
+	}
+	if isGroupQuota(prefix) && q.quotas.find(prefix) == nil {
+		return fmt.Errorf("the member knows no %s; see \"pebbledash quota list\", and upgrade the member if that shows no groups", prefix)
 	}
 	if !q.isForced() && q.quotas.find(prefix) == nil {
 		return fmt.Errorf("the store has no control plane %s; see \"pebbledash quota list\", or add --force for one that is yet to start", prefix)
@@ -186,10 +195,14 @@ func (q *quotaRun) unset(ctx context.Context, args []string) error {
 	return q.change(ctx, &historypb.SetQuotaRequest{Prefix: prefix, Unset: true})
 }
 
-// check returns an error if a change would stop the writes of a control plane at any member that answers.
+// check returns an error if a change would stop the writes of a control plane or a group at any member that answers,
+// or if such a member would ignore it.
 func (q *quotaRun) check(ctx context.Context, r *historypb.SetQuotaRequest) error {
 	members, err := q.askMembers(ctx)
 	for _, m := range members {
+		if m.err == nil && !r.Unset && isGroupQuota(r.Prefix) && quotaList(m.GetQuotas()).find(controlplanes.GroupTag+route.CoreName) == nil {
+			return fmt.Errorf("member %s would ignore the stored quota of a group; upgrade it first, or add --force", m.name)
+		}
 		if e, bytes := quotaList(m.GetQuotas()).stoppedBy(r); e != nil {
 			return fmt.Errorf("%s already holds %s, so a quota of %s would stop its writes at member %s; to do that, add --force",
 				e.Prefix, bytesize.Binary(e.UsedBytes), bytesize.Binary(bytes), m.name)

@@ -29,8 +29,8 @@ func (all quotaList) find(prefix string) *historypb.Quota {
 	return nil
 }
 
-// stoppedBy returns a control plane that a change would leave above its quota, and that quota. It returns nil if there is
-// none.
+// stoppedBy returns a control plane or a group that a change would leave above its quota, and that quota. It returns nil
+// if there is none.
 func (all quotaList) stoppedBy(r *historypb.SetQuotaRequest) (stopped *historypb.Quota, quotaBytes int64) {
 	quotaBytes = r.QuotaBytes
 	if r.Unset {
@@ -57,7 +57,7 @@ func (all quotaList) stored() map[string]string {
 	return rows
 }
 
-// warnOfExceededQuotas names the control planes that are larger than their quotas.
+// warnOfExceededQuotas names the control planes and the groups that are larger than their quotas.
 func warnOfExceededQuotas(out io.Writer, all quotaList) {
 	for _, e := range all {
 		if e.QuotaBytes > 0 && e.UsedBytes > e.QuotaBytes {
@@ -78,14 +78,14 @@ func warnOfLostQuotas(out io.Writer, warning string, rows map[string]string) {
 	}
 }
 
-// warnOfMigratedQuotas compares the quotas of control planes in the two clusters of a migration, which copies none.
+// warnOfMigratedQuotas compares the quotas in the two clusters of a migration, which copies none.
 func warnOfMigratedQuotas(ctx context.Context, out io.Writer, from, to migrate.Endpoint) {
 	ctx, cancel := context.WithTimeout(ctx, quotaTimeout)
 	defer cancel()
 	ask := func(e migrate.Endpoint) quotaList {
 		resp, err := askQuotas(ctx, dialConfigOf(e))
 		if err != nil && !errors.Is(err, errNoQuotaService) {
-			fmt.Fprintf(out, "warning: cannot check the quotas of control planes; see \"pebbledash quota list\": %v\n", err)
+			fmt.Fprintf(out, "warning: cannot check the quotas; see \"pebbledash quota list\": %v\n", err)
 		}
 		return resp.GetQuotas()
 	}
@@ -96,7 +96,7 @@ func warnOfMigratedQuotas(ctx context.Context, out io.Writer, from, to migrate.E
 		there := destination.find(e.Prefix)
 		return there != nil && there.QuotaBytes == e.QuotaBytes
 	})
-	warnOfLostQuotas(out, "a migration copies no stored quotas of control planes; run this against the new cluster:", source.stored())
+	warnOfLostQuotas(out, "a migration copies no stored quotas; run this against the new cluster:", source.stored())
 }
 
 // dialConfigOf returns the configuration for a single question to one side of a migration.

@@ -89,6 +89,6 @@ func warnOfRevertResult(out io.Writer, res convert.RevertResult) {
 		fmt.Fprintf(out, "warning: etcd's database has %s, and the quota is %s; give etcd a higher --quota-backend-bytes, "+
 			"or it will refuse writes\n", size, bytesize.Binary(res.QuotaBytes))
 	}
-	warnOfLostQuotas(out, "etcd has no quotas of control planes, and its first write voids the stored ones; "+
+	warnOfLostQuotas(out, "etcd has no quotas of control planes or groups, and its first write voids the stored ones; "+
 		"after another conversion, run:", res.PlaneQuotas)
 }

@@ -16,11 +16,10 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 	"github.com/pebbledash/pebbledash/pkg/testing/kvreq"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
-	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// breakQuotas makes the quota check of a put panic, with a quota for a group that does not exist.
-func breakQuotas(s *Server) { s.writer.groupQuotas = map[route.Group]int64{{ID: 63}: 1} }
+// breakQuotas makes the quota check of a put panic.
+func breakQuotas(s *Server) { s.writer.cfg.GroupQuotas = nil }
 
 // A panic while a call is being checked fails only that call.
 func TestAsyncCallsPanic(t *testing.T) {

@@ -97,8 +97,7 @@ func (b *callBatch) addWrite(c *asyncCall) (ok bool) {
 	defer func() { _ = recover() }()
 	p := &c.proposal
 	p.Set(&c.claim, p.Op, b.server.writer)
-	_, err := b.server.writer.refusal(p.Op)
-	return err == nil && b.writes.Add(p)
+	return b.server.writer.admits(p.Op) && b.writes.Add(p)
 }
 
 // start starts the calls of the batch.

@@ -22,8 +22,8 @@
 //
 //	lease.go            the Lease service
 //	lease_keepalive.go  its stream of renewals
-//	quota.go            space quotas, which raise the NOSPACE alarm
-//	quota_monitor.go    the same quotas, for writes that come through other members
+//	quota.go            the checks of alarms and of all space quotas
+//	quota_monitor.go    the store's quota, for writes that come through other members
 //
 // # Invariants
 //

@@ -4,17 +4,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/pebbledash/pebbledash/gateway/controlplanes"
+	"github.com/pebbledash/pebbledash/gateway/internal/groupquota"
 	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Quotas limit the size of the store and of individual groups, counting all versions of keys. Reaching a limit raises
-// an alarm, which blocks further growth until it is disarmed.
+// Quotas limit the size of the store, of raft groups and of control planes, counting all versions of keys. Only the
+// store's quota raises an alarm, which blocks further growth until it is disarmed. An alarm would fail the health checks
+// that all groups and control planes share.
 
 // As in etcd, each new lease and each put is charged a fixed overhead, in bytes.
 const (
@@ -56,46 +59,63 @@ func (w *writer) cost(op evaluate.Op, groups mvcc.GroupSet) int64 {
 	return 0
 }
 
-// refusal returns an error if an alarm or a quota might forbid a write, so that [writer.reserve] must decide. It also
-// returns the alarm to raise, if any. It does not block.
-func (w *writer) refusal(op evaluate.Op) (raise *alarm.Alarm, err error) {
-	n := w.cost(op, allGroups)
-	if w.needsReservation(op, n) {
-		return nil, rpctypes.ErrGRPCNoSpace
-	}
-	return w.storeRefusal(op, n)
+// shares returns the cost of a request for each group.
+func (w *writer) shares(op evaluate.Op) groupquota.ShareFunc {
+	return func(g mvcc.GroupID) int64 { return w.cost(op, mvcc.GroupSet(0).With(g)) }
 }
 
-func (w *writer) needsReservation(op evaluate.Op, bytes int64) bool {
-	return w.cfg.PlaneQuotas != nil && !w.cfg.PlaneQuotas.Admits(op, bytes)
+// admits reports whether a write is far from all that might forbid it. Otherwise [writer.reserve] must decide. admits
+// does not block.
+func (w *writer) admits(op evaluate.Op) bool {
+	n := w.cost(op, allGroups)
+	return w.checkAlarms(n) == nil && !w.fillsStore(n) && w.planesAdmit(op, n) && w.cfg.GroupQuotas.Admits(n, w.shares(op))
+}
+
+func (w *writer) planesAdmit(op evaluate.Op, bytes int64) bool {
+	return w.cfg.PlaneQuotas == nil || w.cfg.PlaneQuotas.Admits(op, bytes)
+}
+
+// A reservation holds room for a write in flight.
+type reservation struct {
+	groups groupquota.Reservation
+	planes controlplanes.Reservation
+}
+
+func (r reservation) release() {
+	r.groups.Release()
+	r.planes.Release()
 }
 
 // reserve checks the alarms and all quotas, and raises an alarm if needed. After a success, the caller must release the
 // reservation when the write has ended.
-func (w *writer) reserve(ctx context.Context, op evaluate.Op) (r controlplanes.Reservation, err error) {
+func (w *writer) reserve(ctx context.Context, op evaluate.Op) (r reservation, err error) {
 	n := w.cost(op, allGroups)
-	raise, refused := w.storeRefusal(op, n)
-	if refused != nil && raise == nil {
-		return r, refused
+	if err := w.checkAlarms(n); err != nil {
+		return r, err
 	}
-	if w.needsReservation(op, n) {
-		r, err = w.cfg.PlaneQuotas.Reserve(op, func(key []byte) ([]byte, error) { return w.currentValue(ctx, key) })
+	// Check the store's quota last, so that a write which another quota refuses raises no alarm.
+	if shareOf := w.shares(op); !w.cfg.GroupQuotas.Admits(n, shareOf) {
+		if r.groups, err = w.cfg.GroupQuotas.Reserve(shareOf); err != nil {
+			return r, err
+		}
+	}
+	if !w.planesAdmit(op, n) {
+		r.planes, err = w.cfg.PlaneQuotas.Reserve(op, func(key []byte) ([]byte, error) { return w.currentValue(ctx, key) })
 	}
 	// The last twentieth of the store is for the control planes that keep to their quotas.
-	if quota := w.cfg.QuotaBytes; r.UsesHeadroom && (raise != nil || (quota > 0 && w.store.Bytes()+n > quota-quota/20)) {
+	if r.planes.UsesHeadroom && w.fillsStore(n+w.cfg.QuotaBytes/20) {
 		err = controlplanes.ErrFull
 	}
 	switch {
 	case errors.Is(err, controlplanes.ErrFull):
-		// Raise no alarm: it would fail the health checks that all control planes share.
 		w.cfg.PlaneQuotas.CountRefusal(op, n)
 		err = rpctypes.ErrGRPCNoSpace
-	case err == nil && raise != nil:
-		w.Alarms.Raise(ctx, *raise)
-		err = refused
+	case err == nil && w.fillsStore(n):
+		w.raiseNoSpace(ctx)
+		err = rpctypes.ErrGRPCNoSpace
 	}
 	if err != nil {
-		r.Release()
+		r.release()
 	}
 	return r, err
 }
@@ -108,44 +128,40 @@ func (w *writer) currentValue(ctx context.Context, key []byte) ([]byte, error) {
 	return res.KVs[0].Value, nil
 }
 
-// storeRefusal returns an error if an alarm, or the quota of the store or a group, forbids a write of n bytes. It also
-// returns the alarm to raise, if any.
-func (w *writer) storeRefusal(op evaluate.Op, n int64) (raise *alarm.Alarm, err error) {
-	now := w.Alarms.Current.Load()
-	switch {
+// checkAlarms returns an error if an alarm forbids a write of the given size.
+func (w *writer) checkAlarms(bytes int64) error {
+	switch now := w.Alarms.Current.Load(); {
 	case now.Corrupt: // The alarm may have been raised while the write waited for a seat.
-		return nil, rpctypes.ErrGRPCCorrupt
-	case n == 0:
-		return nil, nil
-	case now.NoSpace, now.Groups != 0 && w.cost(op, now.Groups) > 0:
-		return nil, rpctypes.ErrGRPCNoSpace
+		return rpctypes.ErrGRPCCorrupt
+	case now.NoSpace && bytes > 0:
+		return rpctypes.ErrGRPCNoSpace
 	}
-	for g, quota := range w.groupQuotas {
-		room := quota - w.store.GroupBytes(g.ID)
-		if n < room {
-			continue
-		}
-		if share := w.cost(op, mvcc.GroupSet(0).With(g.ID)); share > 0 && share >= room {
-			return &alarm.Alarm{Kind: alarm.NoSpace, Member: w.MemberID, Group: g.Name}, rpctypes.ErrGRPCNoSpace
-		}
-	}
-	if w.cfg.QuotaBytes > 0 && w.store.Bytes()+n >= w.cfg.QuotaBytes {
-		return &alarm.Alarm{Kind: alarm.NoSpace, Member: w.MemberID}, rpctypes.ErrGRPCNoSpace
-	}
-	return nil, nil
+	return nil
+}
+
+// fillsStore reports whether a write of the given size would reach the store's quota.
+func (w *writer) fillsStore(bytes int64) bool {
+	return bytes > 0 && w.cfg.QuotaBytes > 0 && w.store.Bytes()+bytes >= w.cfg.QuotaBytes
+}
+
+// raiseNoSpace raises this member's NOSPACE alarm. It returns false on failure.
+func (w *writer) raiseNoSpace(ctx context.Context) bool {
+	return w.Alarms.Raise(ctx, alarm.Alarm{Kind: alarm.NoSpace, Member: w.MemberID})
 }
 
 // LowSpaceWarning returns a warning if a quota is over 90% full or a NOSPACE alarm is raised, and "" otherwise.
 func (s *Server) LowSpaceWarning() string {
 	w := s.writer
-	const text = "%s uses %d bytes, over 90%% of its quota of %d: restart the members with a higher %s"
+	const text = "%s uses %d bytes, over 90%% of its quota of %d: %s"
 	isNearlyFull := func(used, quota int64) bool { return quota > 0 && used > quota-quota/10 }
 	if used := w.store.Bytes(); isNearlyFull(used, w.cfg.QuotaBytes) {
-		return fmt.Sprintf(text, "the store", used, w.cfg.QuotaBytes, "--quota-backend-bytes")
+		return fmt.Sprintf(text, "the store", used, w.cfg.QuotaBytes, "restart the members with a higher --quota-backend-bytes")
 	}
-	for g, quota := range w.groupQuotas {
-		if used := w.store.GroupBytes(g.ID); isNearlyFull(used, quota) {
-			return fmt.Sprintf(text, "group "+g.Name, used, quota, "--group-quota-backend-bytes")
+	for _, q := range w.cfg.GroupQuotas.Quotas() {
+		// The built-in quota only refuses events until they expire, which is no reason to stop a migration.
+		if q.Origin != controlplanes.OriginBuiltIn && isNearlyFull(q.UsedBytes, q.QuotaBytes) {
+			return fmt.Sprintf(text, "group "+strings.TrimPrefix(q.Prefix, controlplanes.GroupTag), q.UsedBytes, q.QuotaBytes,
+				"run \"pebbledash quota set "+q.Prefix+" SIZE\", which overrides --group-quota-backend-bytes")
 		}
 	}
 	if w.Alarms.QuotaReached() {

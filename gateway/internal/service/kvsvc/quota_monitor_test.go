@@ -11,7 +11,6 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
-	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // growingStore has a size that the test sets. Its hooks may be nil.
@@ -23,9 +22,8 @@ type growingStore struct {
 	onCompactWait    func(rev int64)
 }
 
-func (s *growingStore) Bytes() int64                  { return s.bytes }
-func (s *growingStore) GroupBytes(mvcc.GroupID) int64 { return s.bytes }
-func (s *growingStore) Compacted() int64              { return s.compacted }
+func (s *growingStore) Bytes() int64     { return s.bytes }
+func (s *growingStore) Compacted() int64 { return s.compacted }
 
 func (s *growingStore) Records(table string) (int64, map[string][]byte, error) {
 	return s.tables.Records(table)
@@ -47,43 +45,37 @@ func (s *growingStore) CompactWait(_ context.Context, rev int64) error {
 
 // The store grows past a quota without a write of this member's clients.
 func TestQuotaCountsWritesThroughOtherMembers(t *testing.T) {
-	for groupName, cfg := range map[string]Config{
-		"":     {QuotaBytes: 1000},
-		"core": {QuotaBytes: -1, GroupQuotaBytes: map[string]int64{"core": 1000}},
-	} {
-		tables := servicetest.NewStore()
-		store := &growingStore{tables: tables}
-		cfg.Routes = route.CoreOnly()
-		s := New(servicetest.NewBase(t, tables), store, cfg)
-		quota := s.writer.quotaUses()[0]
-		alarmsAt := func(bytes int64) []alarm.Alarm {
-			store.bytes = bytes
-			s.writer.checkGrowth(t.Context(), quota)
-			s.Alarms.Load()
-			return s.Alarms.Current.Load().List
-		}
-		want := alarm.Alarm{Kind: alarm.NoSpace, Member: servicetest.MemberID, Group: groupName}
-
-		_, err := tables.WriteRecords(t.Context(), member.MigrationTable, 0, []mvcc.RecordWrite{{Key: member.MigrationOn, Value: []byte("{}")}})
-		require.NoError(t, err)
-		require.Empty(t, alarmsAt(2000), "a migration may exceed the quota")
-		_, err = tables.WriteRecords(t.Context(), member.MigrationTable, 1, []mvcc.RecordWrite{{Key: member.MigrationOn}})
-		require.NoError(t, err)
-
-		require.Empty(t, alarmsAt(999))
-		store.onReadIndex = func(context.Context) error { store.bytes = 10; return nil }
-		require.Empty(t, alarmsAt(2000), "the member was catching up with a compaction")
-		store.onReadIndex = func(context.Context) error { return group.ErrTimeout }
-		require.Empty(t, alarmsAt(2000))
-		store.onReadIndex = nil
-		store.onCompactWait = func(int64) { store.bytes = 10 }
-		require.Empty(t, alarmsAt(2000), "the member was deleting compacted versions")
-		store.onCompactWait = func(rev int64) { store.compacted = rev + 1 }
-		require.Empty(t, alarmsAt(2000), "another compaction came meanwhile")
-		store.onCompactWait = nil
-		require.Equal(t, []alarm.Alarm{want}, alarmsAt(2000), "a failed check is repeated")
-		_, err = s.Alarms.Change(t.Context(), false, want)
-		require.NoError(t, err)
-		require.Empty(t, alarmsAt(2000), "nothing was written after the alarm was disarmed")
+	tables := servicetest.NewStore()
+	store := &growingStore{tables: tables}
+	s := New(servicetest.NewBase(t, tables), store, Config{QuotaBytes: 1000})
+	monitor := &QuotaMonitor{writer: s.writer}
+	alarmsAt := func(bytes int64) []alarm.Alarm {
+		store.bytes = bytes
+		monitor.checkGrowth(t.Context())
+		s.Alarms.Load()
+		return s.Alarms.Current.Load().List
 	}
+	want := alarm.Alarm{Kind: alarm.NoSpace, Member: servicetest.MemberID}
+
+	_, err := tables.WriteRecords(t.Context(), member.MigrationTable, 0, []mvcc.RecordWrite{{Key: member.MigrationOn, Value: []byte("{}")}})
+	require.NoError(t, err)
+	require.Empty(t, alarmsAt(2000), "a migration may exceed the quota")
+	_, err = tables.WriteRecords(t.Context(), member.MigrationTable, 1, []mvcc.RecordWrite{{Key: member.MigrationOn}})
+	require.NoError(t, err)
+
+	require.Empty(t, alarmsAt(999))
+	store.onReadIndex = func(context.Context) error { store.bytes = 10; return nil }
+	require.Empty(t, alarmsAt(2000), "the member was catching up with a compaction")
+	store.onReadIndex = func(context.Context) error { return group.ErrTimeout }
+	require.Empty(t, alarmsAt(2000))
+	store.onReadIndex = nil
+	store.onCompactWait = func(int64) { store.bytes = 10 }
+	require.Empty(t, alarmsAt(2000), "the member was deleting compacted versions")
+	store.onCompactWait = func(rev int64) { store.compacted = rev + 1 }
+	require.Empty(t, alarmsAt(2000), "another compaction came meanwhile")
+	store.onCompactWait = nil
+	require.Equal(t, []alarm.Alarm{want}, alarmsAt(2000), "a failed check is repeated")
+	_, err = s.Alarms.Change(t.Context(), false, want)
+	require.NoError(t, err)
+	require.Empty(t, alarmsAt(2000), "nothing was written after the alarm was disarmed")
 }

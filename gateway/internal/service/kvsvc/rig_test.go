@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/call"
+	"github.com/pebbledash/pebbledash/gateway/internal/groupquota"
 	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"github.com/pebbledash/pebbledash/gateway/internal/service"
@@ -74,6 +75,7 @@ func completeConfig(base *service.Base, store *member.Member, cfg Config) Config
 	cfg.MaxRequestBytes = 1 << 20
 	cfg.RequestTimeout = cmp.Or(cfg.RequestTimeout, time.Minute)
 	cfg.Routes = route.CoreOnly()
+	cfg.GroupQuotas = groupquota.New(store, groupquota.Config{Routes: cfg.Routes})
 	cfg.Codec = new(grpccodec.Codec)
 	cfg.Memory = memory.NewBudget(64 << 20)
 	cfg.Claims = call.NewClaims(cfg.Memory, planes, cfg.MaxRequestBytes, cfg.MaxRequestBytes, refusals)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
 	"github.com/pebbledash/pebbledash/gateway/internal/call"
+	"github.com/pebbledash/pebbledash/gateway/internal/groupquota"
 	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"github.com/pebbledash/pebbledash/gateway/internal/service"
@@ -17,7 +18,6 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/member"
-	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -44,7 +44,6 @@ type Store interface {
 	Compacted() int64
 	CompactWait(ctx context.Context, rev int64) error
 	Bytes() int64
-	GroupBytes(group mvcc.GroupID) int64
 }
 
 // Config configures the KV and Lease services.
@@ -56,6 +55,7 @@ type Config struct {
 	Codec       *grpccodec.Codec
 	Stalls      *stall.Monitor
 	Resources   *watchsvc.ResourceWatches
+	GroupQuotas *groupquota.Limiter
 
 	// See gateway.Config for these settings.
 	Admission        *admission.Limiter
@@ -65,7 +65,6 @@ type Config struct {
 	RequestTimeout   time.Duration
 	ElectionTimeout  time.Duration
 	QuotaBytes       int64
-	GroupQuotaBytes  map[string]int64
 	PlaneQuotas      PlaneQuotas
 	Routes           *route.Table
 }
@@ -84,7 +83,7 @@ type Server struct {
 // New returns a Server.
 func New(base *service.Base, store Store, cfg Config) *Server {
 	return &Server{
-		Base: base, cfg: cfg, store: store, writer: newWriter(base, store, cfg),
+		Base: base, cfg: cfg, store: store, writer: &writer{Base: base, cfg: cfg, store: store},
 		reader: &batchReader{work: make(chan *readBatch), stopping: base.Stopping},
 	}
 }

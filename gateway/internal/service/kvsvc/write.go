@@ -14,14 +14,13 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/service/migrationsvc"
 	"github.com/pebbledash/pebbledash/gateway/internal/users"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
-	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // A write is a Put, a DeleteRange, or a Txn that may change keys. Every write takes the same steps:
 //
 //  1. prepareWrite checks the request, identifies the caller and translates the request.
 //  2. users.Authority.CheckRequest checks the caller's permissions.
-//  3. writer.refusal checks the alarms and the quotas.
+//  3. writer.admits or writer.reserve checks the alarms and the quotas.
 //  4. The store evaluates, logs and applies the operation.
 //  5. writeResponse builds the response.
 //
@@ -33,20 +32,8 @@ type writer struct {
 	*service.Base
 	cfg   Config
 	store Store
-	// groupQuotas holds the quotas of individual groups, in bytes.
-	groupQuotas map[route.Group]int64
 	// lastSuccess is when the store last answered an asyncCall's write, in Unix nanoseconds.
 	lastSuccess atomic.Int64
-}
-
-func newWriter(base *service.Base, store Store, cfg Config) *writer {
-	w := &writer{Base: base, cfg: cfg, store: store, groupQuotas: map[route.Group]int64{}}
-	for name, n := range w.cfg.GroupQuotaBytes {
-		if g, ok := w.cfg.Routes.Lookup(name); ok && n > 0 {
-			w.groupQuotas[g] = n
-		}
-	}
-	return w
 }
 
 // write runs a write and waits for its response.
@@ -153,11 +140,11 @@ func (w *writer) doAs(ctx context.Context, by users.Caller, op evaluate.Op, may 
 // do checks the CORRUPT alarm and the quotas, and passes a write to the store. The caller must convert the error for
 // the client, with rpcerr.ToGRPC.
 func (w *writer) do(ctx context.Context, op evaluate.Op, checked evaluate.TableVersion) (res evaluate.Result, err error) {
-	reservation, err := w.reserve(ctx, op)
+	r, err := w.reserve(ctx, op)
 	if err != nil {
 		return res, err
 	}
-	defer reservation.Release()
+	defer r.release()
 	res, err = w.store.Do(ctx, op, checked)
 	if errors.Is(err, evaluate.ErrMigrating) {
 		return res, migrationsvc.MigratingError(w.store)

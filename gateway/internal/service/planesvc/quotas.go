@@ -1,14 +1,17 @@
 package planesvc
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"strings"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/controlplanes"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/internal/groupquota"
 	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/service"
 	"github.com/pebbledash/pebbledash/gateway/internal/users"
@@ -34,7 +37,8 @@ type Store interface {
 type QuotasServer struct {
 	*service.Base
 	historypb.UnsafeQuotasServer
-	Store Store
+	Store       Store
+	GroupQuotas *groupquota.Limiter
 	// See gateway.Config for this setting.
 	PlaneQuotas QuotaMeter
 }
@@ -56,17 +60,18 @@ func (s *QuotasServer) List(ctx context.Context, _ *historypb.ListQuotasRequest)
 	if _, _, _, err := s.latest(ctx); err != nil {
 		return nil, err
 	}
-	if err := s.PlaneQuotas.Reload(s.Store.Records); err != nil {
+	if err := cmp.Or(s.PlaneQuotas.Reload(s.Store.Records), s.GroupQuotas.Reload()); err != nil {
 		return nil, rpcerr.ToGRPC(err)
 	}
-	return &historypb.ListQuotasResponse{Quotas: s.PlaneQuotas.Quotas()}, nil
+	return &historypb.ListQuotasResponse{Quotas: append(s.PlaneQuotas.Quotas(), s.GroupQuotas.Quotas()...)}, nil
 }
 
 // Set stores or removes a quota.
 func (s *QuotasServer) Set(ctx context.Context, r *historypb.SetQuotaRequest) (*historypb.SetQuotaResponse, error) {
 	prefix, _ := route.ParsePrefix(r.Prefix)
-	if (r.Prefix != "" && string(prefix) != r.Prefix) || len(prefix) >= route.MaxPrefixBytes || r.QuotaBytes < 0 {
-		return nil, status.Error(codes.InvalidArgument, "pebbledash: a quota needs a prefix such as /team-a, and a size that is not negative")
+	group, isGroup := strings.CutPrefix(r.Prefix, controlplanes.GroupTag)
+	if (r.Prefix != "" && !isGroup && string(prefix) != r.Prefix) || len(r.Prefix) >= route.MaxPrefixBytes || r.QuotaBytes < 0 {
+		return nil, status.Error(codes.InvalidArgument, "pebbledash: a quota needs a prefix such as /team-a or a group such as group:events, and a size that is not negative")
 	}
 	row := controlplanes.Row(route.Prefix(r.Prefix), r.QuotaBytes)
 	if r.Unset {
@@ -77,12 +82,15 @@ func (s *QuotasServer) Set(ctx context.Context, r *historypb.SetQuotaRequest) (*
 		if err != nil {
 			return nil, err
 		}
-		if !r.Unset && rows[row.Key] == nil && len(rows) > route.MaxPlanes {
+		if isGroup && !r.Unset && !s.GroupQuotas.Has(group) {
+			return nil, status.Errorf(codes.InvalidArgument, "pebbledash: the cluster has no raft group %q; see \"pebbledash quota list\"", group)
+		}
+		if !r.Unset && !isGroup && rows[row.Key] == nil && len(rows) > route.MaxPlanes {
 			return nil, status.Error(codes.FailedPrecondition, "pebbledash: too many quotas are stored; unset those of deleted control planes")
 		}
 		switch _, err = s.Store.WriteRecords(ctx, controlplanes.Table, version, []mvcc.RecordWrite{row}); {
 		case err == nil:
-			s.Log.Info("changed the quota of a control plane", "prefix", row.Key, "bytes", r.QuotaBytes, "unset", r.Unset, "user", by.User())
+			s.Log.Info("changed a quota", "prefix", row.Key, "bytes", r.QuotaBytes, "unset", r.Unset, "user", by.User())
 			return &historypb.SetQuotaResponse{}, nil
 		case !errors.Is(err, evaluate.ErrRecordsChanged):
 			return nil, rpcerr.ToGRPC(err)

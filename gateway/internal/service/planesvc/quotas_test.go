@@ -13,6 +13,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/controlplanes"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/internal/groupquota"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/servicetest"
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -25,7 +26,8 @@ type unusedMeter struct{ QuotaMeter }
 func newQuotasServer(t *testing.T) (*QuotasServer, *servicetest.Store) {
 	t.Helper()
 	store := servicetest.NewStore()
-	return &QuotasServer{Base: servicetest.NewBase(t, store), Store: store, PlaneQuotas: unusedMeter{}}, store
+	groups := groupquota.New(nil, groupquota.Config{Routes: route.CoreOnly()})
+	return &QuotasServer{Base: servicetest.NewBase(t, store), Store: store, PlaneQuotas: unusedMeter{}, GroupQuotas: groups}, store
 }
 
 func storedQuotas(t *testing.T, store Store) map[string][]byte {
@@ -43,6 +45,9 @@ func TestRefusedQuotasAreNotStored(t *testing.T) {
 		{Prefix: "/a/"},
 		{Prefix: "/" + strings.Repeat("a", route.MaxPrefixBytes)},
 		{Prefix: "/a", QuotaBytes: -1},
+		{Prefix: "group:core", QuotaBytes: -1},
+		{Prefix: "group:missing"},
+		{Prefix: "group:"},
 	} {
 		_, err := s.Set(servicetest.As(t, auth.Root), r)
 		require.Equal(t, codes.InvalidArgument, status.Code(err), "%v: %v", r, err)

@@ -20,7 +20,6 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/auth"
-	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // These values appear in response headers.
@@ -39,7 +38,7 @@ func NewBase(tb testing.TB, store *Store) *service.Base {
 		Position: store, ClusterID: ClusterID, MemberID: MemberID,
 		Log: log, Clock: clock.Real{}, Stopping: tb.Context().Done(),
 		Users:   users.New(users.Config{Store: store, ClientCertAuth: true, BcryptCost: bcrypt.MinCost, Logger: log, Clock: clock.Real{}}),
-		Alarms:  alarms.New(store, route.CoreOnly(), log, prometheus.NewGaugeVec(prometheus.GaugeOpts{}, []string{"member", "alarm"})),
+		Alarms:  alarms.New(store, log, prometheus.NewGaugeVec(prometheus.GaugeOpts{}, []string{"member", "alarm"})),
 		Reserve: func(context.Context, int) (func(), error) { return func() {}, nil },
 	}
 }
