@@ -375,17 +375,32 @@ func (c *cluster) keys(ctx context.Context, withValues bool) (map[string]keyVers
 		request.Limit = valuesPerPage
 	}
 	keys := map[string]keyVersion{}
-	for {
-		r, err := c.kv.Range(ctx, request)
-		if err != nil {
-			return nil, err
-		}
-		for _, kv := range r.Kvs {
+	return keys, c.eachPage(ctx, request, func(page *pb.RangeResponse) error {
+		for _, kv := range page.Kvs {
 			keys[string(kv.Key)] = versionOf(kv.ModRevision, kv.Value)
 		}
-		if !r.More || len(r.Kvs) == 0 {
-			return keys, nil
+		return nil
+	})
+}
+
+// eachPage reads a range in pages, each at the cluster's latest revision. It changes the request.
+func (c *cluster) eachPage(ctx context.Context, request *pb.RangeRequest, fn func(*pb.RangeResponse) error) error {
+	for {
+		r, err := c.kv.Range(ctx, request)
+		if err == nil {
+			err = fn(r)
 		}
-		request.Key = slices.Concat(r.Kvs[len(r.Kvs)-1].Key, []byte{0})
+		if err != nil || !r.More || len(r.Kvs) == 0 {
+			return err
+		}
+		request.Key = keyAfter(r.Kvs[len(r.Kvs)-1].Key)
 	}
+}
+
+func keyAfter(key []byte) []byte { return slices.Concat(key, []byte{0}) }
+
+// count returns the number of keys in a range.
+func (c *cluster) count(ctx context.Context, key, end []byte) (int64, error) {
+	r, err := c.kv.Range(ctx, &pb.RangeRequest{Key: key, RangeEnd: end, CountOnly: true})
+	return r.GetCount(), err
 }

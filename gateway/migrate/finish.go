@@ -31,6 +31,8 @@ type FinishResult struct {
 	UsersCopied bool
 	// UsersChanged is true if the source's users or roles have changed since they were copied.
 	UsersChanged bool
+	// Resources describes the moves of Config.Resources. With Config.OnlyResources, the other fields but LostRevisions are unset.
+	Resources []Move
 	// authVersion is that of the users that were copied.
 	authVersion authVersion
 	// finishRequested is set once the destination has been asked to finish.
@@ -46,14 +48,30 @@ func Finish(ctx context.Context, cfg Config, force bool) (done FinishResult, err
 		return done, err
 	}
 	cfg.session.isUrgent = true
+	cfg.session.isForced = force
+	if cfg.OnlyResources {
+		return finishResources(ctx, cfg)
+	}
 	st, err := Status(ctx, cfg.To)
-	if err != nil {
+	switch {
+	case err != nil:
 		return done, fmt.Errorf("destination: %w", err)
+	case st.On:
+		done, err = finishRunning(ctx, cfg)
+	case len(st.Source.GetOverrides()) > 0:
+		done, err = resumeMerge(ctx, cfg, st)
+	default:
+		err = notRunningError(ctx, cfg, st)
 	}
-	if !st.On {
-		return done, notRunningError(ctx, cfg, st)
+	if err == nil {
+		err = mergeOverrides(ctx, cfg, &done)
 	}
-	guard := &writeGuard{force: force}
+	return done, err
+}
+
+// finishRunning ends the running migration of a whole cluster.
+func finishRunning(ctx context.Context, cfg Config) (done FinishResult, err error) {
+	guard := &writeGuard{force: cfg.session.isForced}
 	err = withRetries(ctx, cfg, func(ctx context.Context, m *migration) error {
 		done, err = m.finish(ctx, guard)
 		return err
@@ -90,25 +108,35 @@ func notRunningError(ctx context.Context, cfg Config, st *migrationpb.StatusResp
 	return cmp.Or(err, reason)
 }
 
-// checkFinished runs the callback against the source's members in turn, until one call succeeds. It tries each member
+// checkFinished runs a check for missed writes. It tries each member of the source
 // only once, because the source may have been shut down permanently.
-func checkFinished(ctx context.Context, cfg Config, revision int64, check func(context.Context, *migration) error) (failed error) {
+func checkFinished(ctx context.Context, cfg Config, revision int64, check func(context.Context, *migration) error) error {
+	if err := trySourceMembers(ctx, cfg, check); err != nil {
+		return fmt.Errorf("the migration was finished at revision %d, but the source cannot be checked for missed writes: %w", revision, err)
+	}
+	return nil
+}
+
+// trySourceMembers calls fn with each of the source's members, until one call succeeds.
+func trySourceMembers(ctx context.Context, cfg Config, fn func(context.Context, *migration) error) (failed error) {
 	for n := range cfg.From.URLs {
 		m, ctx, err := openSource(ctx, cfg, n)
 		if err == nil {
-			err = check(ctx, m)
+			err = fn(ctx, m)
 			m.close()
 		}
-		if err == nil {
-			return nil
+		if failed = err; err == nil {
+			break
 		}
-		failed = fmt.Errorf("the migration was finished at revision %d, but the source cannot be checked for missed writes: %w", revision, err)
 	}
 	return failed
 }
 
 func (m *migration) finish(ctx context.Context, guard *writeGuard) (done FinishResult, err error) {
 	if err := noSpaceError(m.spaceWarning); err != nil {
+		return done, err
+	}
+	if err := m.checkSourceURLs(ctx); err != nil {
 		return done, err
 	}
 	// Fetching the users can be slow, so get it done before the time-critical steps below.

@@ -31,23 +31,28 @@ type host interface {
 // command is the host of [Run] and [Finish].
 type command struct{}
 
+var errSameCluster = errors.New("the source and the destination have the same cluster ID; if they are different clusters, " +
+	"create the destination with another --initial-cluster-token")
+
 func (command) admit(ctx context.Context, m *migration, st *migrationpb.StatusResponse) error {
-	switch {
-	case st.GetHeader().GetClusterId() == m.source.ClusterId:
-		return errors.New("the source and the destination have the same cluster ID; if they are different clusters, " +
-			"create the destination with another --initial-cluster-token")
-	case st.On:
-		return nil
+	if st.GetHeader().GetClusterId() == m.source.ClusterId {
+		return errSameCluster
+	}
+	switch err := m.checkOverrides(ctx, st); {
+	case err != nil || st.On:
+		return err
 	case st.Users.GetOutdated():
 		return errors.New("the destination has the keys and users of an aborted migration; empty it, and start over")
-	case m.cfg.AllowsOpenDestination || admitsWithoutCert(ctx, m.cfg.From.only(m.url)):
-		return nil
 	}
-	return m.checkDestinationClosed(ctx)
+	return m.checkDestinationClosed(ctx, m.cfg.From.only(m.url))
 }
 
-// checkDestinationClosed returns an error if other machines can connect to the destination without a certificate.
-func (m *migration) checkDestinationClosed(ctx context.Context) error {
+// checkDestinationClosed returns an error if the source demands a certificate, and other machines can connect to the
+// destination without one.
+func (m *migration) checkDestinationClosed(ctx context.Context, source Endpoint) error {
+	if m.cfg.AllowsOpenDestination || admitsWithoutCert(ctx, source) {
+		return nil
+	}
 	urls, err := m.dst.clientURLs(ctx)
 	if err != nil {
 		return fmt.Errorf("destination: %w", err)

@@ -1,14 +1,17 @@
 package migrate
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
@@ -106,6 +109,8 @@ func readAnonymously(ctx context.Context, e Endpoint) error {
 // ErrTwoClusters means that the URLs of an [Endpoint] lead to different clusters.
 var ErrTwoClusters = errors.New("the URLs lead to different clusters")
 
+const oneClusterAdvice = "name the members of only one; \"pebbledash migrate --from-overrides\" merges a second source"
+
 // checkOneCluster returns ErrTwoClusters if the URLs that answer disagree.
 func checkOneCluster(ctx context.Context, e Endpoint, flag string) error {
 	if len(e.URLs) < 2 {
@@ -118,8 +123,39 @@ func checkOneCluster(ctx context.Context, e Endpoint, flag string) error {
 		case first.clusterID == 0:
 			first = id
 		case id.clusterID != first.clusterID:
-			return fmt.Errorf("%s: %w: %s is cluster %s, and %s is cluster %s; name the members of only one, and copy the other by itself",
-				flag, ErrTwoClusters, first.url, member.FormatID(first.clusterID), id.url, member.FormatID(id.clusterID))
+			return fmt.Errorf("%s: %w: %s is cluster %s, and %s is cluster %s; %s",
+				flag, ErrTwoClusters, first.url, member.FormatID(first.clusterID), id.url, member.FormatID(id.clusterID), oneClusterAdvice)
+		}
+	}
+	return nil
+}
+
+// checkSourceURLs returns an error unless all of the source's URLs are known to lead to the cluster of m.src. It finds what
+// checkOneCluster cannot: a second cluster that is down, or that has the same ID because it was created with the same flags.
+func (m *migration) checkSourceURLs(ctx context.Context) error {
+	others := m.cfg.From
+	if len(others.URLs) < 2 {
+		return nil
+	}
+	advertised, err := m.src.clientURLs(ctx)
+	if err != nil {
+		return fmt.Errorf("source: %w", err)
+	}
+	others.URLs = slices.DeleteFunc(slices.Clone(others.URLs), func(url string) bool { return url == m.url || slices.Contains(advertised, url) })
+	before, errBefore := m.src.head(ctx)
+	all := identifyAll(ctx, others)
+	after, errAfter := m.src.head(ctx)
+	if err := cmp.Or(errBefore, errAfter); err != nil {
+		return fmt.Errorf("source: %w", err)
+	}
+	for _, id := range all {
+		switch {
+		case dial.IsLearner(id.err):
+		case id.clusterID == 0:
+			return fmt.Errorf("%s may be another cluster: it does not answer (%s), and is no client URL of the cluster at %s; "+
+				"start it, or leave it out", id.url, plainText(id.err), m.url)
+		case id.clusterID != m.source.ClusterId || id.revision < before.Revision || id.revision > after.Revision:
+			return fmt.Errorf("%w: %s is at revision %d, and %s at %d; %s", ErrTwoClusters, m.url, after.Revision, id.url, id.revision, oneClusterAdvice)
 		}
 	}
 	return nil

@@ -16,11 +16,19 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/auth"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // Config configures a migration.
 type Config struct {
 	From, To Endpoint
+	// Resources lists the resources that are copied by themselves. Unless OnlyResources is set, they are in other clusters than
+	// From, and [Finish] merges them in.
+	Resources []Resource
+	// OnlyResources leaves all other keys behind. The Resources are then in From, and the destination may be in use.
+	OnlyResources bool
+	// EtcdPrefix is the prefix of the Resources' keys.
+	EtcdPrefix route.Prefix
 	// WorkDir is the directory for the source's snapshot, and for the file that queues the watched changes.
 	WorkDir string
 	// AllowsOpenDestination permits a destination that other machines read without a certificate, although the source demands one.
@@ -34,6 +42,8 @@ type Config struct {
 	session *session
 	// stoppedBy, if set, is returned unless the source still has the destination's last changes.
 	stoppedBy error
+	// mergedAt is the revision at which the main cluster's migration has finished, while the Resources are merged in, or 0.
+	mergedAt int64
 }
 
 // forCommand prepares the configuration of [Run] or [Finish].
@@ -44,7 +54,7 @@ func (cfg Config) forCommand(ctx context.Context) (Config, error) {
 	cfg.session = newSession(command{})
 	// The destination gets the source's users. Until it has their latest change, either password may be the right one.
 	switch from := cfg.From; {
-	case from.User == "":
+	case from.User == "" || cfg.OnlyResources:
 	case cfg.To.User == "":
 		cfg.To.User = from.User
 		cfg.To.Password = from.Password
@@ -102,6 +112,9 @@ func Run(ctx context.Context, cfg Config) error {
 	cfg, err := cfg.forCommand(ctx)
 	if err != nil {
 		return err
+	}
+	if cfg.OnlyResources {
+		return withRetries(ctx, cfg, func(ctx context.Context, m *migration) error { return m.followResources(ctx) })
 	}
 	return withRetries(ctx, cfg, func(ctx context.Context, m *migration) error { return m.follow(ctx, 0) })
 }
@@ -163,7 +176,7 @@ func (m *migration) connectSource(ctx context.Context, n int) (err error) {
 		return err
 	}
 	m.head = head.Revision
-	m.source = &migrationpb.Source{ClusterId: head.ClusterId, Name: m.cfg.From.URLs[0]}
+	m.source = &migrationpb.Source{ClusterId: head.ClusterId, Name: m.cfg.From.URLs[0], Overrides: m.cfg.resourcePrefixes()}
 	// Only an administrator may list the roles.
 	if _, err := m.src.auth.RoleList(ctx, &pb.AuthRoleListRequest{}); err != nil {
 		return err
@@ -298,8 +311,12 @@ func (m *migration) resume(ctx context.Context, st *migrationpb.StatusResponse) 
 
 // beginMigration makes the destination refuse its clients' writes. base is the source's compacted revision.
 func (m *migration) beginMigration(ctx context.Context, base int64) error {
-	if _, err := m.dst.migration.Begin(ctx, &migrationpb.BeginRequest{Source: m.source, Base: base}); err != nil {
+	st, err := m.dst.migration.Begin(ctx, &migrationpb.BeginRequest{Source: m.source, Base: base})
+	if err != nil {
 		return fmt.Errorf("destination: %w", err)
+	}
+	if len(st.Source.GetOverrides()) < len(m.source.Overrides) {
+		return errOldDestination
 	}
 	return nil
 }
@@ -347,6 +364,9 @@ func (m *migration) checkNotFinished(ctx context.Context, st *migrationpb.Status
 		return fmt.Errorf("%w, but clients wrote to the source after revision %d; "+
 			"the destination is missing %d revision(s)",
 			ErrFinished, st.FinishedRevision, lostRevisions)
+	case len(st.Source.Overrides) > 0:
+		return fmt.Errorf("%w with the main cluster (final revision: %d); \"pebbledash migrate finish\" merges its overrides, "+
+			"and prints the flags for kube-apiserver", ErrFinished, st.FinishedRevision)
 	}
 	return fmt.Errorf("%w (final revision: %d); there is nothing left to copy", ErrFinished, st.FinishedRevision)
 }

@@ -11,6 +11,7 @@ type Phase string
 const (
 	Fetching  Phase = "fetching the snapshot"
 	Replaying Phase = "replaying the snapshot"
+	Copying   Phase = "copying" // single resources, in place of the two phases above
 	CatchUp   Phase = "catching up"
 	InStep    Phase = "in step"
 )
@@ -24,6 +25,9 @@ type Progress struct {
 	Bytes int64
 	// TotalBytes is the snapshot's total size.
 	TotalBytes int64
+	// Prefix begins the keys that are being copied, and Keys counts those that are done.
+	Prefix string
+	Keys   int64
 	// Lag is the latest measured delay from receiving a change to getting the destination's acknowledgment.
 	Lag time.Duration
 	// SpaceWarning holds a warning if the destination is low on space, and is "" otherwise. [Finish] fails while there

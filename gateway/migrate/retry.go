@@ -27,8 +27,8 @@ const (
 	maxRetryInterval = 16 * time.Second
 )
 
-// withRetries calls fn with a migration that has caught up with the source. After a transient error it retries with a new
-// one.
+// withRetries calls fn with a migration that has caught up with the source, or with Config.OnlyResources has just connected.
+// After a transient error it retries with a new one.
 func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *migration) error) error {
 	var err error
 	learnerRefusals := 0 // in a row
@@ -115,7 +115,7 @@ func attempt(ctx context.Context, cfg Config, n int, fn func(context.Context, *m
 	if callsForSnapshot(err) {
 		cfg.session.needsSnapshot.Store(true)
 	}
-	if errors.Is(err, errRefused) {
+	if errors.Is(err, errRefused) && !cfg.OnlyResources {
 		failed := lockDestination(ctx, cfg, cfg.From.only(cfg.From.URLs[n%len(cfg.From.URLs)]))
 		if errors.Is(failed, errRestored) {
 			return failed
@@ -133,7 +133,10 @@ func (m *migration) run(ctx context.Context, n int, fn func(context.Context, *mi
 	if m.spool, err = newSpool(m.cfg.WorkDir); err != nil {
 		return err
 	}
-	if err = m.prepare(ctx); err == nil {
+	if !m.cfg.OnlyResources {
+		err = m.prepare(ctx)
+	}
+	if err == nil {
 		err = fn(ctx, m)
 	}
 	// Either cluster's users may have changed since the login. If a refusal lasts, it meets the next attempt's first call.
@@ -144,7 +147,7 @@ func (m *migration) run(ctx context.Context, n int, fn func(context.Context, *mi
 	if status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "larger than max") {
 		return fmt.Errorf("%w; raise --max-request-bytes at the destination to the highest value ever used at the source", err)
 	}
-	if status.Code(err) == codes.FailedPrecondition {
+	if status.Code(err) == codes.FailedPrecondition && !m.cfg.OnlyResources {
 		// The destination may have refused the changes because the migration is already finished. Check its status.
 		st, failed := m.dst.migration.Status(ctx, &migrationpb.StatusRequest{})
 		if failed != nil {

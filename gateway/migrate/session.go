@@ -2,6 +2,7 @@ package migrate
 
 import (
 	"context"
+	"crypto/rand"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -24,6 +25,14 @@ type session struct {
 	batchInterval time.Duration
 	// isUrgent is set while the source's clients are stopped. Downloads then need no pauses.
 	isUrgent bool
+	// moverID is what this process writes to the owner keys of the resources that it copies.
+	moverID string
+	// claimed holds the prefixes of those resources.
+	claimed map[string]bool
+	// hasCheckedOverrides is set once [migration.checkOverrides] has reached the other clusters, or need not.
+	hasCheckedOverrides bool
+	// isForced is the parameter force of [Finish].
+	isForced bool
 	// pollWanted asks for an early poll of the source. Its capacity is 1.
 	pollWanted chan struct{}
 
@@ -56,7 +65,9 @@ type sourceMarks struct {
 }
 
 func newSession(h host) *session {
-	return &session{host: h, pollWanted: make(chan struct{}, 1), downloading: make(chan struct{}, 1)}
+	return &session{
+		host: h, moverID: rand.Text(), claimed: map[string]bool{}, pollWanted: make(chan struct{}, 1), downloading: make(chan struct{}, 1),
+	}
 }
 
 func (s *session) currentMarks() sourceMarks {

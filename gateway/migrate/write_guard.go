@@ -73,6 +73,9 @@ func (m *migration) writesAfter(ctx context.Context, revision int64) (writes, er
 	leaseEnded := map[int64]bool{0: false}
 	lastCounted := revision
 	err = m.eachEvent(ctx, m.src, &pb.WatchCreateRequest{StartRevision: revision + 1, PrevKv: true}, found.head, func(e *mvccpb.Event) error {
+		if !m.cfg.copies(e.Kv.Key) {
+			return nil
+		}
 		expiry, err := m.src.isExpiry(ctx, e, leaseEnded)
 		if err == nil && !expiry && e.Kv.ModRevision > lastCounted {
 			lastCounted = e.Kv.ModRevision
@@ -150,6 +153,9 @@ func (c *cluster) isExpiry(ctx context.Context, e *mvccpb.Event, leaseEnded map[
 func (m *migration) countLost(ctx context.Context, revision int64) (int64, error) {
 	w, err := m.writesAfter(ctx, revision)
 	if errors.Is(err, errWatchCompacted) || errors.Is(err, errFarBehind) {
+		if m.cfg.OnlyResources {
+			return m.countNewerKeys(ctx, revision)
+		}
 		// The revisions cannot be examined. Assume that all of them were client writes.
 		return w.head - revision, nil
 	}

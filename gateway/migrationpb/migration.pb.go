@@ -141,7 +141,7 @@ func (x StandbyStatus_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use StandbyStatus_State.Descriptor instead.
 func (StandbyStatus_State) EnumDescriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{26, 0}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{28, 0}
 }
 
 type Source struct {
@@ -149,7 +149,9 @@ type Source struct {
 	// cluster_id identifies the source.
 	ClusterId uint64 `protobuf:"varint,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// name is the source's endpoints, for messages.
-	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// overrides holds the key prefixes of the resources that other clusters have. They are merged in after Finish.
+	Overrides     []string `protobuf:"bytes,3,rep,name=overrides,proto3" json:"overrides,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -196,6 +198,13 @@ func (x *Source) GetName() string {
 		return x.Name
 	}
 	return ""
+}
+
+func (x *Source) GetOverrides() []string {
+	if x != nil {
+		return x.Overrides
+	}
+	return nil
 }
 
 type BeginRequest struct {
@@ -300,8 +309,8 @@ type StatusResponse struct {
 	// finished_revision is the revision at which the last migration from source ended, or
 	// 0.
 	FinishedRevision int64 `protobuf:"varint,6,opt,name=finished_revision,json=finishedRevision,proto3" json:"finished_revision,omitempty"`
-	// no_room says why this member would soon refuse writes if the migration were finished
-	// now. It is empty if there is room.
+	// no_room says why this member would soon refuse its clients' writes. It is empty if
+	// there is room.
 	NoRoom string `protobuf:"bytes,7,opt,name=no_room,json=noRoom,proto3" json:"no_room,omitempty"`
 	// gap_end is the end of the last gap, or 0. Below it and below base, the cluster's
 	// state is none that the source has had.
@@ -1166,6 +1175,95 @@ func (x *FinishResponse) GetHeader() *etcdserverpb.ResponseHeader {
 	return nil
 }
 
+type RaiseRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// above is the other store's revision.
+	Above         int64 `protobuf:"varint,1,opt,name=above,proto3" json:"above,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RaiseRequest) Reset() {
+	*x = RaiseRequest{}
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RaiseRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RaiseRequest) ProtoMessage() {}
+
+func (x *RaiseRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RaiseRequest.ProtoReflect.Descriptor instead.
+func (*RaiseRequest) Descriptor() ([]byte, []int) {
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *RaiseRequest) GetAbove() int64 {
+	if x != nil {
+		return x.Above
+	}
+	return 0
+}
+
+type RaiseResponse struct {
+	state         protoimpl.MessageState       `protogen:"open.v1"`
+	Header        *etcdserverpb.ResponseHeader `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RaiseResponse) Reset() {
+	*x = RaiseResponse{}
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RaiseResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RaiseResponse) ProtoMessage() {}
+
+func (x *RaiseResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RaiseResponse.ProtoReflect.Descriptor instead.
+func (*RaiseResponse) Descriptor() ([]byte, []int) {
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *RaiseResponse) GetHeader() *etcdserverpb.ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
 type AbortRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -1174,7 +1272,7 @@ type AbortRequest struct {
 
 func (x *AbortRequest) Reset() {
 	*x = AbortRequest{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[15]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1186,7 +1284,7 @@ func (x *AbortRequest) String() string {
 func (*AbortRequest) ProtoMessage() {}
 
 func (x *AbortRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[15]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1199,7 +1297,7 @@ func (x *AbortRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortRequest.ProtoReflect.Descriptor instead.
 func (*AbortRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{15}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{17}
 }
 
 type AbortResponse struct {
@@ -1211,7 +1309,7 @@ type AbortResponse struct {
 
 func (x *AbortResponse) Reset() {
 	*x = AbortResponse{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[16]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1223,7 +1321,7 @@ func (x *AbortResponse) String() string {
 func (*AbortResponse) ProtoMessage() {}
 
 func (x *AbortResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[16]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1236,7 +1334,7 @@ func (x *AbortResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortResponse.ProtoReflect.Descriptor instead.
 func (*AbortResponse) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{16}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *AbortResponse) GetHeader() *etcdserverpb.ResponseHeader {
@@ -1259,7 +1357,7 @@ type SightRequest struct {
 
 func (x *SightRequest) Reset() {
 	*x = SightRequest{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[17]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1271,7 +1369,7 @@ func (x *SightRequest) String() string {
 func (*SightRequest) ProtoMessage() {}
 
 func (x *SightRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[17]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1284,7 +1382,7 @@ func (x *SightRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SightRequest.ProtoReflect.Descriptor instead.
 func (*SightRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{17}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SightRequest) GetClusterId() uint64 {
@@ -1316,7 +1414,7 @@ type SightResponse struct {
 
 func (x *SightResponse) Reset() {
 	*x = SightResponse{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[18]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1328,7 +1426,7 @@ func (x *SightResponse) String() string {
 func (*SightResponse) ProtoMessage() {}
 
 func (x *SightResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[18]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1341,7 +1439,7 @@ func (x *SightResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SightResponse.ProtoReflect.Descriptor instead.
 func (*SightResponse) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{18}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{20}
 }
 
 // PurgesRequest selects the purges that have a greater number and a greater revision.
@@ -1355,7 +1453,7 @@ type PurgesRequest struct {
 
 func (x *PurgesRequest) Reset() {
 	*x = PurgesRequest{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[19]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1367,7 +1465,7 @@ func (x *PurgesRequest) String() string {
 func (*PurgesRequest) ProtoMessage() {}
 
 func (x *PurgesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[19]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1380,7 +1478,7 @@ func (x *PurgesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgesRequest.ProtoReflect.Descriptor instead.
 func (*PurgesRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{19}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PurgesRequest) GetAfterNumber() int64 {
@@ -1408,7 +1506,7 @@ type PurgesResponse struct {
 
 func (x *PurgesResponse) Reset() {
 	*x = PurgesResponse{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[20]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1420,7 +1518,7 @@ func (x *PurgesResponse) String() string {
 func (*PurgesResponse) ProtoMessage() {}
 
 func (x *PurgesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[20]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1433,7 +1531,7 @@ func (x *PurgesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgesResponse.ProtoReflect.Descriptor instead.
 func (*PurgesResponse) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{20}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PurgesResponse) GetPurges() []*Purge {
@@ -1462,7 +1560,7 @@ type Purge struct {
 
 func (x *Purge) Reset() {
 	*x = Purge{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[21]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1474,7 +1572,7 @@ func (x *Purge) String() string {
 func (*Purge) ProtoMessage() {}
 
 func (x *Purge) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[21]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1487,7 +1585,7 @@ func (x *Purge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Purge.ProtoReflect.Descriptor instead.
 func (*Purge) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{21}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Purge) GetNumber() int64 {
@@ -1522,7 +1620,7 @@ type Span struct {
 
 func (x *Span) Reset() {
 	*x = Span{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[22]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1534,7 +1632,7 @@ func (x *Span) String() string {
 func (*Span) ProtoMessage() {}
 
 func (x *Span) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[22]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1547,7 +1645,7 @@ func (x *Span) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Span.ProtoReflect.Descriptor instead.
 func (*Span) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{22}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Span) GetKey() []byte {
@@ -1574,7 +1672,7 @@ type FollowPurgeRequest struct {
 
 func (x *FollowPurgeRequest) Reset() {
 	*x = FollowPurgeRequest{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[23]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1586,7 +1684,7 @@ func (x *FollowPurgeRequest) String() string {
 func (*FollowPurgeRequest) ProtoMessage() {}
 
 func (x *FollowPurgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[23]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1599,7 +1697,7 @@ func (x *FollowPurgeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowPurgeRequest.ProtoReflect.Descriptor instead.
 func (*FollowPurgeRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{23}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *FollowPurgeRequest) GetClusterId() uint64 {
@@ -1624,7 +1722,7 @@ type FollowPurgeResponse struct {
 
 func (x *FollowPurgeResponse) Reset() {
 	*x = FollowPurgeResponse{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[24]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1636,7 +1734,7 @@ func (x *FollowPurgeResponse) String() string {
 func (*FollowPurgeResponse) ProtoMessage() {}
 
 func (x *FollowPurgeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[24]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1649,7 +1747,7 @@ func (x *FollowPurgeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowPurgeResponse.ProtoReflect.Descriptor instead.
 func (*FollowPurgeResponse) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{24}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{26}
 }
 
 type StandbyStatusRequest struct {
@@ -1660,7 +1758,7 @@ type StandbyStatusRequest struct {
 
 func (x *StandbyStatusRequest) Reset() {
 	*x = StandbyStatusRequest{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[25]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1672,7 +1770,7 @@ func (x *StandbyStatusRequest) String() string {
 func (*StandbyStatusRequest) ProtoMessage() {}
 
 func (x *StandbyStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[25]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1685,7 +1783,7 @@ func (x *StandbyStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StandbyStatusRequest.ProtoReflect.Descriptor instead.
 func (*StandbyStatusRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{25}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{27}
 }
 
 // StandbyStatus describes a mirror. Times that are unknown are 0.
@@ -1725,7 +1823,7 @@ type StandbyStatus struct {
 
 func (x *StandbyStatus) Reset() {
 	*x = StandbyStatus{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[26]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1737,7 +1835,7 @@ func (x *StandbyStatus) String() string {
 func (*StandbyStatus) ProtoMessage() {}
 
 func (x *StandbyStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[26]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1750,7 +1848,7 @@ func (x *StandbyStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StandbyStatus.ProtoReflect.Descriptor instead.
 func (*StandbyStatus) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{26}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *StandbyStatus) GetState() StandbyStatus_State {
@@ -1873,7 +1971,7 @@ type CompareRequest struct {
 
 func (x *CompareRequest) Reset() {
 	*x = CompareRequest{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[27]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1885,7 +1983,7 @@ func (x *CompareRequest) String() string {
 func (*CompareRequest) ProtoMessage() {}
 
 func (x *CompareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[27]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1898,7 +1996,7 @@ func (x *CompareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareRequest.ProtoReflect.Descriptor instead.
 func (*CompareRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{27}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{29}
 }
 
 // Comparison holds the results of HashKV at one revision.
@@ -1914,7 +2012,7 @@ type Comparison struct {
 
 func (x *Comparison) Reset() {
 	*x = Comparison{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[28]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1926,7 +2024,7 @@ func (x *Comparison) String() string {
 func (*Comparison) ProtoMessage() {}
 
 func (x *Comparison) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[28]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1939,7 +2037,7 @@ func (x *Comparison) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Comparison.ProtoReflect.Descriptor instead.
 func (*Comparison) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{28}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Comparison) GetTimeUnixMs() int64 {
@@ -1984,7 +2082,7 @@ type PromoteRequest struct {
 
 func (x *PromoteRequest) Reset() {
 	*x = PromoteRequest{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[29]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1996,7 +2094,7 @@ func (x *PromoteRequest) String() string {
 func (*PromoteRequest) ProtoMessage() {}
 
 func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[29]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2009,7 +2107,7 @@ func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteRequest.ProtoReflect.Descriptor instead.
 func (*PromoteRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{29}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PromoteRequest) GetBumpRevision() int64 {
@@ -2043,7 +2141,7 @@ type ResetRequest struct {
 
 func (x *ResetRequest) Reset() {
 	*x = ResetRequest{}
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[30]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2055,7 +2153,7 @@ func (x *ResetRequest) String() string {
 func (*ResetRequest) ProtoMessage() {}
 
 func (x *ResetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_migrationpb_migration_proto_msgTypes[30]
+	mi := &file_gateway_migrationpb_migration_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2068,7 +2166,7 @@ func (x *ResetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResetRequest.ProtoReflect.Descriptor instead.
 func (*ResetRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{30}
+	return file_gateway_migrationpb_migration_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ResetRequest) GetDryRun() bool {
@@ -2082,11 +2180,12 @@ var File_gateway_migrationpb_migration_proto protoreflect.FileDescriptor
 
 const file_gateway_migrationpb_migration_proto_rawDesc = "" +
 	"\n" +
-	"#gateway/migrationpb/migration.proto\x12\x14pebbledash.migration\x1a\x1fetcd/api/etcdserverpb/rpc.proto\";\n" +
+	"#gateway/migrationpb/migration.proto\x12\x14pebbledash.migration\x1a\x1fetcd/api/etcdserverpb/rpc.proto\"Y\n" +
 	"\x06Source\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"X\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1c\n" +
+	"\toverrides\x18\x03 \x03(\tR\toverrides\"X\n" +
 	"\fBeginRequest\x124\n" +
 	"\x06source\x18\x01 \x01(\v2\x1c.pebbledash.migration.SourceR\x06source\x12\x12\n" +
 	"\x04base\x18\x02 \x01(\x03R\x04base\"\x0f\n" +
@@ -2164,6 +2263,10 @@ const file_gateway_migrationpb_migration_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\"F\n" +
 	"\x0eFinishResponse\x124\n" +
+	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\"$\n" +
+	"\fRaiseRequest\x12\x14\n" +
+	"\x05above\x18\x01 \x01(\x03R\x05above\"E\n" +
+	"\rRaiseResponse\x124\n" +
 	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\"\x0e\n" +
 	"\fAbortRequest\"E\n" +
 	"\rAbortResponse\x124\n" +
@@ -2238,7 +2341,7 @@ const file_gateway_migrationpb_migration_proto_rawDesc = "" +
 	"\vsource_lost\x18\x03 \x01(\bR\n" +
 	"sourceLost\"'\n" +
 	"\fResetRequest\x12\x17\n" +
-	"\adry_run\x18\x01 \x01(\bR\x06dryRun2\xb1\x06\n" +
+	"\adry_run\x18\x01 \x01(\bR\x06dryRun2\x85\a\n" +
 	"\tMigration\x12S\n" +
 	"\x05Begin\x12\".pebbledash.migration.BeginRequest\x1a$.pebbledash.migration.StatusResponse\"\x00\x12U\n" +
 	"\x06Status\x12#.pebbledash.migration.StatusRequest\x1a$.pebbledash.migration.StatusResponse\"\x00\x12Y\n" +
@@ -2248,7 +2351,8 @@ const file_gateway_migrationpb_migration_proto_rawDesc = "" +
 	"\x05Abort\x12\".pebbledash.migration.AbortRequest\x1a#.pebbledash.migration.AbortResponse\"\x00\x12R\n" +
 	"\x05Sight\x12\".pebbledash.migration.SightRequest\x1a#.pebbledash.migration.SightResponse\"\x00\x12U\n" +
 	"\x06Purges\x12#.pebbledash.migration.PurgesRequest\x1a$.pebbledash.migration.PurgesResponse\"\x00\x12d\n" +
-	"\vFollowPurge\x12(.pebbledash.migration.FollowPurgeRequest\x1a).pebbledash.migration.FollowPurgeResponse\"\x002\xe7\x02\n" +
+	"\vFollowPurge\x12(.pebbledash.migration.FollowPurgeRequest\x1a).pebbledash.migration.FollowPurgeResponse\"\x00\x12R\n" +
+	"\x05Raise\x12\".pebbledash.migration.RaiseRequest\x1a#.pebbledash.migration.RaiseResponse\"\x002\xe7\x02\n" +
 	"\aStandby\x12[\n" +
 	"\x06Status\x12*.pebbledash.migration.StandbyStatusRequest\x1a#.pebbledash.migration.StandbyStatus\"\x00\x12S\n" +
 	"\aCompare\x12$.pebbledash.migration.CompareRequest\x1a .pebbledash.migration.Comparison\"\x00\x12V\n" +
@@ -2268,7 +2372,7 @@ func file_gateway_migrationpb_migration_proto_rawDescGZIP() []byte {
 }
 
 var file_gateway_migrationpb_migration_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_gateway_migrationpb_migration_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_gateway_migrationpb_migration_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_gateway_migrationpb_migration_proto_goTypes = []any{
 	(ReplaceUsersRequest_Kind)(0),       // 0: pebbledash.migration.ReplaceUsersRequest.Kind
 	(StandbyStatus_State)(0),            // 1: pebbledash.migration.StandbyStatus.State
@@ -2287,27 +2391,29 @@ var file_gateway_migrationpb_migration_proto_goTypes = []any{
 	(*FinishRequest)(nil),               // 14: pebbledash.migration.FinishRequest
 	(*Row)(nil),                         // 15: pebbledash.migration.Row
 	(*FinishResponse)(nil),              // 16: pebbledash.migration.FinishResponse
-	(*AbortRequest)(nil),                // 17: pebbledash.migration.AbortRequest
-	(*AbortResponse)(nil),               // 18: pebbledash.migration.AbortResponse
-	(*SightRequest)(nil),                // 19: pebbledash.migration.SightRequest
-	(*SightResponse)(nil),               // 20: pebbledash.migration.SightResponse
-	(*PurgesRequest)(nil),               // 21: pebbledash.migration.PurgesRequest
-	(*PurgesResponse)(nil),              // 22: pebbledash.migration.PurgesResponse
-	(*Purge)(nil),                       // 23: pebbledash.migration.Purge
-	(*Span)(nil),                        // 24: pebbledash.migration.Span
-	(*FollowPurgeRequest)(nil),          // 25: pebbledash.migration.FollowPurgeRequest
-	(*FollowPurgeResponse)(nil),         // 26: pebbledash.migration.FollowPurgeResponse
-	(*StandbyStatusRequest)(nil),        // 27: pebbledash.migration.StandbyStatusRequest
-	(*StandbyStatus)(nil),               // 28: pebbledash.migration.StandbyStatus
-	(*CompareRequest)(nil),              // 29: pebbledash.migration.CompareRequest
-	(*Comparison)(nil),                  // 30: pebbledash.migration.Comparison
-	(*PromoteRequest)(nil),              // 31: pebbledash.migration.PromoteRequest
-	(*ResetRequest)(nil),                // 32: pebbledash.migration.ResetRequest
-	(*etcdserverpb.ResponseHeader)(nil), // 33: etcdserverpb.ResponseHeader
+	(*RaiseRequest)(nil),                // 17: pebbledash.migration.RaiseRequest
+	(*RaiseResponse)(nil),               // 18: pebbledash.migration.RaiseResponse
+	(*AbortRequest)(nil),                // 19: pebbledash.migration.AbortRequest
+	(*AbortResponse)(nil),               // 20: pebbledash.migration.AbortResponse
+	(*SightRequest)(nil),                // 21: pebbledash.migration.SightRequest
+	(*SightResponse)(nil),               // 22: pebbledash.migration.SightResponse
+	(*PurgesRequest)(nil),               // 23: pebbledash.migration.PurgesRequest
+	(*PurgesResponse)(nil),              // 24: pebbledash.migration.PurgesResponse
+	(*Purge)(nil),                       // 25: pebbledash.migration.Purge
+	(*Span)(nil),                        // 26: pebbledash.migration.Span
+	(*FollowPurgeRequest)(nil),          // 27: pebbledash.migration.FollowPurgeRequest
+	(*FollowPurgeResponse)(nil),         // 28: pebbledash.migration.FollowPurgeResponse
+	(*StandbyStatusRequest)(nil),        // 29: pebbledash.migration.StandbyStatusRequest
+	(*StandbyStatus)(nil),               // 30: pebbledash.migration.StandbyStatus
+	(*CompareRequest)(nil),              // 31: pebbledash.migration.CompareRequest
+	(*Comparison)(nil),                  // 32: pebbledash.migration.Comparison
+	(*PromoteRequest)(nil),              // 33: pebbledash.migration.PromoteRequest
+	(*ResetRequest)(nil),                // 34: pebbledash.migration.ResetRequest
+	(*etcdserverpb.ResponseHeader)(nil), // 35: etcdserverpb.ResponseHeader
 }
 var file_gateway_migrationpb_migration_proto_depIdxs = []int32{
 	2,  // 0: pebbledash.migration.BeginRequest.source:type_name -> pebbledash.migration.Source
-	33, // 1: pebbledash.migration.StatusResponse.header:type_name -> etcdserverpb.ResponseHeader
+	35, // 1: pebbledash.migration.StatusResponse.header:type_name -> etcdserverpb.ResponseHeader
 	2,  // 2: pebbledash.migration.StatusResponse.source:type_name -> pebbledash.migration.Source
 	8,  // 3: pebbledash.migration.StatusResponse.gaps:type_name -> pebbledash.migration.Gap
 	6,  // 4: pebbledash.migration.StatusResponse.users:type_name -> pebbledash.migration.Users
@@ -2317,48 +2423,51 @@ var file_gateway_migrationpb_migration_proto_depIdxs = []int32{
 	11, // 8: pebbledash.migration.MirrorRequest.revisions:type_name -> pebbledash.migration.Revision
 	12, // 9: pebbledash.migration.Revision.changes:type_name -> pebbledash.migration.Change
 	15, // 10: pebbledash.migration.FinishRequest.users:type_name -> pebbledash.migration.Row
-	33, // 11: pebbledash.migration.FinishResponse.header:type_name -> etcdserverpb.ResponseHeader
-	33, // 12: pebbledash.migration.AbortResponse.header:type_name -> etcdserverpb.ResponseHeader
-	23, // 13: pebbledash.migration.PurgesResponse.purges:type_name -> pebbledash.migration.Purge
-	33, // 14: pebbledash.migration.PurgesResponse.header:type_name -> etcdserverpb.ResponseHeader
-	24, // 15: pebbledash.migration.Purge.spans:type_name -> pebbledash.migration.Span
-	23, // 16: pebbledash.migration.FollowPurgeRequest.purge:type_name -> pebbledash.migration.Purge
-	1,  // 17: pebbledash.migration.StandbyStatus.state:type_name -> pebbledash.migration.StandbyStatus.State
-	2,  // 18: pebbledash.migration.StandbyStatus.source:type_name -> pebbledash.migration.Source
-	8,  // 19: pebbledash.migration.StandbyStatus.gaps:type_name -> pebbledash.migration.Gap
-	30, // 20: pebbledash.migration.StandbyStatus.comparison:type_name -> pebbledash.migration.Comparison
-	6,  // 21: pebbledash.migration.StandbyStatus.users:type_name -> pebbledash.migration.Users
-	3,  // 22: pebbledash.migration.Migration.Begin:input_type -> pebbledash.migration.BeginRequest
-	4,  // 23: pebbledash.migration.Migration.Status:input_type -> pebbledash.migration.StatusRequest
-	9,  // 24: pebbledash.migration.Migration.Mirror:input_type -> pebbledash.migration.MirrorRequest
-	7,  // 25: pebbledash.migration.Migration.ReplaceUsers:input_type -> pebbledash.migration.ReplaceUsersRequest
-	14, // 26: pebbledash.migration.Migration.Finish:input_type -> pebbledash.migration.FinishRequest
-	17, // 27: pebbledash.migration.Migration.Abort:input_type -> pebbledash.migration.AbortRequest
-	19, // 28: pebbledash.migration.Migration.Sight:input_type -> pebbledash.migration.SightRequest
-	21, // 29: pebbledash.migration.Migration.Purges:input_type -> pebbledash.migration.PurgesRequest
-	25, // 30: pebbledash.migration.Migration.FollowPurge:input_type -> pebbledash.migration.FollowPurgeRequest
-	27, // 31: pebbledash.migration.Standby.Status:input_type -> pebbledash.migration.StandbyStatusRequest
-	29, // 32: pebbledash.migration.Standby.Compare:input_type -> pebbledash.migration.CompareRequest
-	31, // 33: pebbledash.migration.Standby.Promote:input_type -> pebbledash.migration.PromoteRequest
-	32, // 34: pebbledash.migration.Standby.Reset:input_type -> pebbledash.migration.ResetRequest
-	5,  // 35: pebbledash.migration.Migration.Begin:output_type -> pebbledash.migration.StatusResponse
-	5,  // 36: pebbledash.migration.Migration.Status:output_type -> pebbledash.migration.StatusResponse
-	13, // 37: pebbledash.migration.Migration.Mirror:output_type -> pebbledash.migration.MirrorResponse
-	5,  // 38: pebbledash.migration.Migration.ReplaceUsers:output_type -> pebbledash.migration.StatusResponse
-	16, // 39: pebbledash.migration.Migration.Finish:output_type -> pebbledash.migration.FinishResponse
-	18, // 40: pebbledash.migration.Migration.Abort:output_type -> pebbledash.migration.AbortResponse
-	20, // 41: pebbledash.migration.Migration.Sight:output_type -> pebbledash.migration.SightResponse
-	22, // 42: pebbledash.migration.Migration.Purges:output_type -> pebbledash.migration.PurgesResponse
-	26, // 43: pebbledash.migration.Migration.FollowPurge:output_type -> pebbledash.migration.FollowPurgeResponse
-	28, // 44: pebbledash.migration.Standby.Status:output_type -> pebbledash.migration.StandbyStatus
-	30, // 45: pebbledash.migration.Standby.Compare:output_type -> pebbledash.migration.Comparison
-	28, // 46: pebbledash.migration.Standby.Promote:output_type -> pebbledash.migration.StandbyStatus
-	28, // 47: pebbledash.migration.Standby.Reset:output_type -> pebbledash.migration.StandbyStatus
-	35, // [35:48] is the sub-list for method output_type
-	22, // [22:35] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	35, // 11: pebbledash.migration.FinishResponse.header:type_name -> etcdserverpb.ResponseHeader
+	35, // 12: pebbledash.migration.RaiseResponse.header:type_name -> etcdserverpb.ResponseHeader
+	35, // 13: pebbledash.migration.AbortResponse.header:type_name -> etcdserverpb.ResponseHeader
+	25, // 14: pebbledash.migration.PurgesResponse.purges:type_name -> pebbledash.migration.Purge
+	35, // 15: pebbledash.migration.PurgesResponse.header:type_name -> etcdserverpb.ResponseHeader
+	26, // 16: pebbledash.migration.Purge.spans:type_name -> pebbledash.migration.Span
+	25, // 17: pebbledash.migration.FollowPurgeRequest.purge:type_name -> pebbledash.migration.Purge
+	1,  // 18: pebbledash.migration.StandbyStatus.state:type_name -> pebbledash.migration.StandbyStatus.State
+	2,  // 19: pebbledash.migration.StandbyStatus.source:type_name -> pebbledash.migration.Source
+	8,  // 20: pebbledash.migration.StandbyStatus.gaps:type_name -> pebbledash.migration.Gap
+	32, // 21: pebbledash.migration.StandbyStatus.comparison:type_name -> pebbledash.migration.Comparison
+	6,  // 22: pebbledash.migration.StandbyStatus.users:type_name -> pebbledash.migration.Users
+	3,  // 23: pebbledash.migration.Migration.Begin:input_type -> pebbledash.migration.BeginRequest
+	4,  // 24: pebbledash.migration.Migration.Status:input_type -> pebbledash.migration.StatusRequest
+	9,  // 25: pebbledash.migration.Migration.Mirror:input_type -> pebbledash.migration.MirrorRequest
+	7,  // 26: pebbledash.migration.Migration.ReplaceUsers:input_type -> pebbledash.migration.ReplaceUsersRequest
+	14, // 27: pebbledash.migration.Migration.Finish:input_type -> pebbledash.migration.FinishRequest
+	19, // 28: pebbledash.migration.Migration.Abort:input_type -> pebbledash.migration.AbortRequest
+	21, // 29: pebbledash.migration.Migration.Sight:input_type -> pebbledash.migration.SightRequest
+	23, // 30: pebbledash.migration.Migration.Purges:input_type -> pebbledash.migration.PurgesRequest
+	27, // 31: pebbledash.migration.Migration.FollowPurge:input_type -> pebbledash.migration.FollowPurgeRequest
+	17, // 32: pebbledash.migration.Migration.Raise:input_type -> pebbledash.migration.RaiseRequest
+	29, // 33: pebbledash.migration.Standby.Status:input_type -> pebbledash.migration.StandbyStatusRequest
+	31, // 34: pebbledash.migration.Standby.Compare:input_type -> pebbledash.migration.CompareRequest
+	33, // 35: pebbledash.migration.Standby.Promote:input_type -> pebbledash.migration.PromoteRequest
+	34, // 36: pebbledash.migration.Standby.Reset:input_type -> pebbledash.migration.ResetRequest
+	5,  // 37: pebbledash.migration.Migration.Begin:output_type -> pebbledash.migration.StatusResponse
+	5,  // 38: pebbledash.migration.Migration.Status:output_type -> pebbledash.migration.StatusResponse
+	13, // 39: pebbledash.migration.Migration.Mirror:output_type -> pebbledash.migration.MirrorResponse
+	5,  // 40: pebbledash.migration.Migration.ReplaceUsers:output_type -> pebbledash.migration.StatusResponse
+	16, // 41: pebbledash.migration.Migration.Finish:output_type -> pebbledash.migration.FinishResponse
+	20, // 42: pebbledash.migration.Migration.Abort:output_type -> pebbledash.migration.AbortResponse
+	22, // 43: pebbledash.migration.Migration.Sight:output_type -> pebbledash.migration.SightResponse
+	24, // 44: pebbledash.migration.Migration.Purges:output_type -> pebbledash.migration.PurgesResponse
+	28, // 45: pebbledash.migration.Migration.FollowPurge:output_type -> pebbledash.migration.FollowPurgeResponse
+	18, // 46: pebbledash.migration.Migration.Raise:output_type -> pebbledash.migration.RaiseResponse
+	30, // 47: pebbledash.migration.Standby.Status:output_type -> pebbledash.migration.StandbyStatus
+	32, // 48: pebbledash.migration.Standby.Compare:output_type -> pebbledash.migration.Comparison
+	30, // 49: pebbledash.migration.Standby.Promote:output_type -> pebbledash.migration.StandbyStatus
+	30, // 50: pebbledash.migration.Standby.Reset:output_type -> pebbledash.migration.StandbyStatus
+	37, // [37:51] is the sub-list for method output_type
+	23, // [23:37] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_gateway_migrationpb_migration_proto_init() }
@@ -2372,7 +2481,7 @@ func file_gateway_migrationpb_migration_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_gateway_migrationpb_migration_proto_rawDesc), len(file_gateway_migrationpb_migration_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   31,
+			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -28,6 +28,7 @@ const (
 	Migration_Sight_FullMethodName        = "/pebbledash.migration.Migration/Sight"
 	Migration_Purges_FullMethodName       = "/pebbledash.migration.Migration/Purges"
 	Migration_FollowPurge_FullMethodName  = "/pebbledash.migration.Migration/FollowPurge"
+	Migration_Raise_FullMethodName        = "/pebbledash.migration.Migration/Raise"
 )
 
 // MigrationClient is the client API for Migration service.
@@ -58,6 +59,9 @@ type MigrationClient interface {
 	Purges(ctx context.Context, in *PurgesRequest, opts ...grpc.CallOption) (*PurgesResponse, error)
 	// FollowPurge repeats a purge of the source, unless it was repeated before. The cluster must have reached its revision.
 	FollowPurge(ctx context.Context, in *FollowPurgeRequest, opts ...grpc.CallOption) (*FollowPurgeResponse, error)
+	// Raise raises the revision above another store's, while the cluster serves. It compacts nothing, and is refused during a
+	// migration.
+	Raise(ctx context.Context, in *RaiseRequest, opts ...grpc.CallOption) (*RaiseResponse, error)
 }
 
 type migrationClient struct {
@@ -161,6 +165,16 @@ func (c *migrationClient) FollowPurge(ctx context.Context, in *FollowPurgeReques
 	return out, nil
 }
 
+func (c *migrationClient) Raise(ctx context.Context, in *RaiseRequest, opts ...grpc.CallOption) (*RaiseResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RaiseResponse)
+	err := c.cc.Invoke(ctx, Migration_Raise_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // MigrationServer is the server API for Migration service.
 // All implementations must embed UnimplementedMigrationServer
 // for forward compatibility.
@@ -189,6 +203,9 @@ type MigrationServer interface {
 	Purges(context.Context, *PurgesRequest) (*PurgesResponse, error)
 	// FollowPurge repeats a purge of the source, unless it was repeated before. The cluster must have reached its revision.
 	FollowPurge(context.Context, *FollowPurgeRequest) (*FollowPurgeResponse, error)
+	// Raise raises the revision above another store's, while the cluster serves. It compacts nothing, and is refused during a
+	// migration.
+	Raise(context.Context, *RaiseRequest) (*RaiseResponse, error)
 	mustEmbedUnimplementedMigrationServer()
 }
 
@@ -225,6 +242,9 @@ func (UnimplementedMigrationServer) Purges(context.Context, *PurgesRequest) (*Pu
 }
 func (UnimplementedMigrationServer) FollowPurge(context.Context, *FollowPurgeRequest) (*FollowPurgeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method FollowPurge not implemented")
+}
+func (UnimplementedMigrationServer) Raise(context.Context, *RaiseRequest) (*RaiseResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Raise not implemented")
 }
 func (UnimplementedMigrationServer) mustEmbedUnimplementedMigrationServer() {}
 func (UnimplementedMigrationServer) testEmbeddedByValue()                   {}
@@ -398,6 +418,24 @@ func _Migration_FollowPurge_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Migration_Raise_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RaiseRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MigrationServer).Raise(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Migration_Raise_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MigrationServer).Raise(ctx, req.(*RaiseRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Migration_ServiceDesc is the grpc.ServiceDesc for Migration service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -436,6 +474,10 @@ var Migration_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "FollowPurge",
 			Handler:    _Migration_FollowPurge_Handler,
+		},
+		{
+			MethodName: "Raise",
+			Handler:    _Migration_Raise_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -43,6 +43,11 @@ func RaiseTo(revision int64) *Import {
 	return &Import{After: mvcc.FirstRevision, Revisions: []ImportedRevision{{Revision: revision}}, Compact: revision}
 }
 
+// isBareRaise reports whether m only raises the revision. Such a request needs no migration.
+func (m *Import) isBareRaise() bool {
+	return m.After == mvcc.FirstRevision && len(m.Revisions) == 1 && len(m.Revisions[0].Changes)+len(m.Grants)+len(m.Revokes) == 0 && m.Compact == 0
+}
+
 // ImportedRevision is one revision of the source cluster. If it has no changes, it only advances this cluster's revision.
 type ImportedRevision struct {
 	Revision int64
@@ -102,9 +107,9 @@ func (m *Import) Check() error {
 // no migration is running.
 func (s *stage) checkMigrating(op Op) error {
 	migrating := s.cfg.Migrating != nil && s.cfg.Migrating()
-	switch op.(type) {
+	switch op := op.(type) {
 	case *Import:
-		if !migrating {
+		if !migrating && !op.isBareRaise() {
 			return ErrNotMigrating
 		}
 	case *Put, *DeleteRange, *Txn, *Compact, *LeaseGrant, *LeaseRevoke, *LeaseCheckpoint:

@@ -1,10 +1,12 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -28,6 +30,7 @@ const leftoverHint = "delete any files " + snapshotFiles + " in --work-dir, beca
 // migrateFlags are the flags of "migrate" and its subcommands.
 type migrateFlags struct {
 	from, to   sideFlags
+	resources  resourceFlags
 	workDir    string
 	force      bool
 	allowsOpen bool
@@ -36,7 +39,8 @@ type migrateFlags struct {
 func (f *migrateFlags) add(fs *pflag.FlagSet) {
 	f.from.add(fs, "from", "the cluster to migrate")
 	f.to.add(fs, "to", "the Pebbledash to migrate to", "127.0.0.1:2379")
-	fs.BoolVar(&f.allowsOpen, "allow-open-destination", false, "Copy into a cluster that other machines can read without a certificate, "+
+	f.resources.add(fs)
+	fs.BoolVar(&f.allowsOpen, "allow-open-destination", false, "Copy into a cluster that other machines can read without a certificate or a login, "+
 		"although the old one demands one.")
 	fs.StringVar(&f.workDir, "work-dir", ".", "Directory for temporary files: the old cluster's snapshot, and changes "+
 		"that arrive during the copy. An interrupted command can leave a snapshot there ("+snapshotFiles+"). "+
@@ -52,15 +56,21 @@ func (f *migrateFlags) config(cmd *cobra.Command) (cfg migrate.Config, show *mig
 	if cfg.To, err = f.to.endpoint(); err != nil {
 		return cfg, show, err
 	}
+	if err := f.resources.apply(cmd.Flags(), &f.from, &cfg); err != nil {
+		return cfg, show, subcommand.UsageError{Err: err}
+	}
 	return cfg, show, os.MkdirAll(f.workDir, 0o700)
 }
 
 // newMigrateCommand returns the command "migrate".
 func newMigrateCommand() *cobra.Command {
-	cmd := subcommand.New("migrate", "Move a running etcd or Pebbledash into an empty, running Pebbledash")
+	cmd := subcommand.New("migrate", "Move a running etcd or Pebbledash, or single resources of it, into a running Pebbledash")
 	cmd.Long = `Copies a live cluster into an empty, running Pebbledash cluster and keeps the copy in
 sync. It copies all keys with their revisions, the history since the last compaction,
 leases and users. It runs until you stop it. Run it again to continue.
+
+With --from-overrides it merges the etcds that kube-apiserver uses for single resources.
+With --resources it moves only those resources, and the new cluster may already serve others.
 
 When it reports "in step", stop the clients that write to the old cluster, run
 "pebbledash migrate finish" with the same flags, and point the clients to the new cluster.`
@@ -79,7 +89,7 @@ When it reports "in step", stop the clients that write to the old cluster, run
 			_, err = fmt.Fprintln(cmd.OutOrStdout(), "stopped; the migration is not finished: run the same command to continue\n"+
 				"if you give up instead, "+leftoverHint)
 		}
-		if errors.Is(err, migrate.ErrFinished) && show.wasInStep {
+		if (errors.Is(err, migrate.ErrFinished) && show.wasInStep) || errors.Is(err, migrate.ErrTakenOver) {
 			_, err = fmt.Fprintln(cmd.OutOrStdout(), err)
 		}
 		return err
@@ -92,7 +102,8 @@ func newMigrateFinish() *cobra.Command {
 	cmd := subcommand.New("finish", "Compare the two clusters, and end the migration")
 	cmd.Long = `Waits until the new cluster has received every change from the old cluster. Then it compares all
 key versions and leases, copies the users, and ends the migration. After that, the new cluster
-accepts writes.
+accepts writes. With --from-overrides or --resources it compares the keys of those resources, and
+copies what is missing. It prints the flags for kube-apiserver. If it is interrupted, run it again.
 
 The command fails if the old cluster still receives writes; expiring leases do not count as writes.
 It also fails if the data uses more than 90% of any quota in the new cluster.`
@@ -112,20 +123,11 @@ It also fails if the data uses more than 90% of any quota in the new cluster.`
 		if err != nil {
 			return err
 		}
-		users := "there are no users"
-		if done.UsersCopied {
-			users = "users and roles were copied"
+		if cfg.OnlyResources {
+			err = printOverrides(cmd.Context(), cmd.OutOrStdout(), cfg, done)
+		} else {
+			err = printFinished(cmd, cfg, done)
 		}
-		_, err = fmt.Fprintf(cmd.OutOrStdout(),
-			"finished: both clusters are at revision %d (compacted at %d), have hash %x at revision %d, and hold %d "+
-				"leases; %s\npoint the clients to %s now (kube-apiserver: --etcd-servers), and do not switch them "+
-				"back\n",
-			done.Revision, done.Compacted, done.Hash, done.HashRevision, done.Leases, users, strings.Join(cfg.To.URLs, ","))
-		if cfg.To.User == "" {
-			cfg.To.User = cfg.From.User // The new cluster has the old one's users.
-			cfg.To.Password = cfg.From.Password
-		}
-		warnOfMigratedQuotas(cmd.Context(), cmd.ErrOrStderr(), cfg.From, cfg.To)
 		if done.LostRevisions > 0 {
 			err = errors.Join(err, fmt.Errorf("the old cluster received writes after the final comparison; "+
 				"these writes are missing from the new cluster (revisions lost: %d)", done.LostRevisions))
@@ -136,6 +138,29 @@ It also fails if the data uses more than 90% of any quota in the new cluster.`
 		return err
 	}
 	return cmd
+}
+
+// printFinished prints the result of a whole cluster's migration, and the flags for kube-apiserver.
+func printFinished(cmd *cobra.Command, cfg migrate.Config, done migrate.FinishResult) error {
+	users := "there are no users"
+	if done.UsersCopied {
+		users = "users and roles were copied"
+	}
+	text := fmt.Sprintf("finished: both clusters are at revision %d (compacted at %d), have hash %x at revision %d, and hold %d leases; %s\n",
+		done.Revision, done.Compacted, done.Hash, done.HashRevision, done.Leases, users)
+	without := ""
+	if len(done.Resources) > 0 {
+		text = fmt.Sprintf("finished: the main cluster was copied up to revision %d\n%s", done.Revision, describeMoves(done.Resources))
+		without = ", without overrides for these resources"
+	}
+	_, err := fmt.Fprintf(cmd.OutOrStdout(), "%spoint the clients to the new cluster now, and do not switch them back; start kube-apiserver with this flag%s:\n"+
+		"    --etcd-servers=%s\n", text, without, strings.Join(cfg.To.URLs, ","))
+	if cfg.To.User == "" {
+		cfg.To.User = cfg.From.User // The new cluster has the old one's users.
+		cfg.To.Password = cfg.From.Password
+	}
+	warnOfMigratedQuotas(cmd.Context(), cmd.ErrOrStderr(), cfg.From, cfg.To)
+	return err
 }
 
 // askTimeout is the time that "migrate status" and "migrate abort" allow per endpoint of the new cluster.
@@ -178,10 +203,20 @@ func newMigrateStatus() *cobra.Command {
 				text += "\ncannot finish: " + st.NoRoom
 			}
 			return text, nil
-		case st.FinishedRevision > 0:
-			return fmt.Sprintf("the migration from %s was finished at revision %d", from, st.FinishedRevision), nil
+		case st.Users.GetOutdated():
+			return "no migration is running", nil // The cluster serves no keys.
 		}
-		return "no migration is running", nil
+		moves, err := migrate.Moves(ctx, to, st.FinishedRevision)
+		text := describeMoves(moves)
+		for _, prefix := range st.Source.GetOverrides() {
+			if !slices.ContainsFunc(moves, func(m migrate.Move) bool { return m.Prefix == prefix }) {
+				text += prefix + " is not merged in; run \"pebbledash migrate finish\" again\n"
+			}
+		}
+		if st.FinishedRevision > 0 {
+			text = fmt.Sprintf("the migration from %s was finished at revision %d\n%s", from, st.FinishedRevision, text)
+		}
+		return cmp.Or(strings.TrimSpace(text), "no migration is running"), err
 	})
 }
 
@@ -234,6 +269,8 @@ func (p *migrateProgress) report(now migrate.Progress) {
 		done = now.Bytes
 		total = now.TotalBytes
 		text += fmt.Sprintf(": %s of %s", bytesize.Etcd(now.Bytes), bytesize.Etcd(now.TotalBytes))
+	case migrate.Copying:
+		text += fmt.Sprintf(" %s: %d keys", now.Prefix, now.Keys)
 	case migrate.InStep:
 		total = 0
 		text += fmt.Sprintf(" at revision %d, lag 0 revisions / %d ms", now.Revision, now.Lag.Milliseconds())

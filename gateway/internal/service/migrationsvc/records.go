@@ -25,6 +25,8 @@ type migrationRecord struct {
 	// ClusterID is the source's. It is 0 until a mirror has reached its source.
 	ClusterID uint64 `json:"clusterID"`
 	Name      string `json:"name"`
+	// Overrides is migrationpb.Source.Overrides. Older releases drop it.
+	Overrides []string `json:"overrides,omitempty"`
 	// Base is the source cluster's compacted revision at the time of the migration's first snapshot. Never update it
 	// while the migration runs, because older releases of "pebbledash migrate" rely on the original value.
 	Base int64 `json:"base"`

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"slices"
+	"strings"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -37,7 +39,7 @@ const (
 	// MaxImports limits the concurrent Mirror streams, to bound their memory. A migration uses one stream, but may
 	// reconnect before the server notices that the old stream is broken.
 	MaxImports = 4
-	// maxSourceName limits the length of the source cluster's name.
+	// maxSourceName limits the length of the source cluster's name, together with its overrides.
 	maxSourceName = 4 << 10
 )
 
@@ -95,7 +97,7 @@ func (s *Server) withMigrationRecords(ctx context.Context, fn func(context.Conte
 // Begin starts or resumes a migration. A migration can start only in an empty cluster.
 func (s *Server) Begin(ctx context.Context, r *migrationpb.BeginRequest) (*migrationpb.StatusResponse, error) {
 	from := r.GetSource()
-	if from.GetClusterId() == 0 || len(from.GetName()) > maxSourceName || r.Base < 0 {
+	if from.GetClusterId() == 0 || len(from.GetName())+len(strings.Join(from.GetOverrides(), ",")) > maxSourceName || r.Base < 0 {
 		return nil, status.Error(codes.InvalidArgument, "pebbledash: invalid request to begin a migration: "+
 			"the source cluster ID is missing, the source name is too long, or the base revision is negative")
 	}
@@ -125,9 +127,15 @@ func (s *Server) Begin(ctx context.Context, r *migrationpb.BeginRequest) (*migra
 		case m.running.ClusterID != from.ClusterId:
 			return MigratingError(s.Store)
 		}
-		if r.Base > max(m.running.Base, m.running.GapEnd, s.Store.Revision()) {
-			// Record a gap: the source cluster compacted some revisions before they could be copied.
+		// Overrides are only added, so that no later command finishes without one.
+		known := len(m.running.Overrides)
+		m.running.Overrides = slices.Compact(slices.Sorted(slices.Values(slices.Concat(m.running.Overrides, from.Overrides))))
+		hasGap := r.Base > max(m.running.Base, m.running.GapEnd, s.Store.Revision())
+		if hasGap {
+			// The source cluster compacted some revisions before they could be copied.
 			m.running.addGap(s.Store.Revision(), r.Base, s.Clock.Now())
+		}
+		if hasGap || len(m.running.Overrides) > known {
 			if err := s.writeRow(ctx, m, member.MigrationOn, m.running); err != nil {
 				return err
 			}
@@ -209,16 +217,16 @@ func (s *Server) Status(ctx context.Context, _ *migrationpb.StatusRequest) (*mig
 	}
 	resp := &migrationpb.StatusResponse{
 		Header: s.Header(revision), CompactRevision: s.Store.Compacted(), Users: describeUsers(by.State), ProcessId: s.ProcessID,
+		NoRoom: s.LowSpaceWarning(),
 	}
 	record := m.finished
 	if m.running != nil {
 		record = m.running
 		resp.On = true
 		resp.IsMirror = record.IsMirror
-		resp.NoRoom = s.LowSpaceWarning()
 	}
 	if record != nil {
-		resp.Source = &migrationpb.Source{ClusterId: record.ClusterID, Name: record.Name}
+		resp.Source = &migrationpb.Source{ClusterId: record.ClusterID, Name: record.Name, Overrides: record.Overrides}
 		resp.Base = record.Base
 		resp.FinishedRevision = record.Revision
 		resp.GapEnd = record.GapEnd
