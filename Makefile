@@ -225,6 +225,8 @@ kube-move: build peers
 kube-convert: build peers
 	bin=$$($(E2E)/kube/programs.sh); KUBE_BIN=$$bin PATH=$$bin:$$PATH PEBBLEDASH_KUBE_CONVERT_MB=$(or $(CONVERT_MB),100) \
 		$(KUBE) -run TestConversion
+kube-merge: build peers build-kwok
+	bin=$$($(E2E)/kube/programs.sh); KUBE_BIN=$$bin PATH=$$bin:$$PATH PEBBLEDASH_KUBE_MERGE=1 $(KUBE) -run TestMovingIn
 kube-repair: build peers
 	PEBBLEDASH_KUBE_REPAIR_MB=$(or $(REPAIR_MB),1000) $(KUBE) -run TestRepair
 kube-tenants: build peers

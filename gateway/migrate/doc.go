@@ -25,6 +25,16 @@
 //  2. The copy changes only while the source continues it (continuity.go).
 //  3. The destination admits nobody whom the source is known to refuse (user_copier.go).
 //
+// # Single resources
+//
+// With Config.OnlyResources the destination may be in use, so the keys get new revisions. Steps 2 and 3 become: compare the
+// resource's keys at both clusters, write the differences, and then the spooled changes. [Finish] compares once more. It merges split
+// etcds in the same way, after step 4. Invariant 1 also allows reading those keys. Instead of 2 and 3:
+//
+//   - Only the latest process writes, and none after the end (notes.go).
+//   - No key that a client has put at the destination is changed (Move.Checked).
+//   - Each key gets a higher revision than it has had at the source.
+//
 // # Mirrors
 //
 // A [Mirror] runs steps 1 to 3 inside the destination's process, for "pebbledash mirror". No error ends it, and errors
@@ -73,6 +83,11 @@
 //	status.go       Status and Abort, which try the destination's members until one answers
 //	routes.go       the check that the destination's raft groups fit the source's keys
 //	space.go        the check for free space at the destination
+//
+//	resources.go    Run and Finish for single resources
+//	mover.go        the writes of one resource, and its leases
+//	notes.go        the keys in which the destination notes a move
+//	merge.go        the overrides of split etcds
 //
 //	mirror.go          Mirror: its start and its end
 //	mirror_admit.go    the certificates that a mirror admits

@@ -58,12 +58,12 @@ func Finish(ctx context.Context, cfg Config, force bool) (done FinishResult, err
 		return done, fmt.Errorf("destination: %w", err)
 	case st.On:
 		done, err = finishRunning(ctx, cfg)
-	case len(st.Source.GetOverrides()) > 0:
+	case st.FinishedRevision > 0 && len(st.Source.Overrides)+len(cfg.Resources) > 0:
 		done, err = resumeMerge(ctx, cfg, st)
 	default:
 		err = notRunningError(ctx, cfg, st)
 	}
-	if err == nil {
+	if err == nil && len(cfg.Resources) > 0 {
 		err = mergeOverrides(ctx, cfg, &done)
 	}
 	return done, err
@@ -125,9 +125,10 @@ func trySourceMembers(ctx context.Context, cfg Config, fn func(context.Context, 
 			err = fn(ctx, m)
 			m.close()
 		}
-		if failed = err; err == nil {
-			break
+		if err == nil {
+			return nil
 		}
+		failed = err
 	}
 	return failed
 }

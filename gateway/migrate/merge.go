@@ -68,17 +68,14 @@ func resumeMerge(ctx context.Context, cfg Config, st *migrationpb.StatusResponse
 		return done, err
 	}
 	if len(cfg.Resources) > len(st.Source.Overrides) {
-		return done, fmt.Errorf("%w, and only %s can be merged in; move other resources with --resources",
-			ErrFinished, strings.Join(st.Source.Overrides, ", "))
+		return done, fmt.Errorf("%w without one of these overrides; move that resource with --resources", ErrFinished)
 	}
-	err := checkFinished(ctx, cfg, done.Revision, func(ctx context.Context, m *migration) (err error) {
+	return done, checkFinished(ctx, cfg, done.Revision, func(_ context.Context, m *migration) error {
 		if m.source.ClusterId != st.Source.ClusterId {
 			return fmt.Errorf("it was from %s, and %s is another cluster", st.Source.Name, m.url)
 		}
-		done.LostRevisions, err = m.countLost(ctx, done.Revision)
-		return err
+		return nil
 	})
-	return done, err
 }
 
 // mergeOverrides replaces the main cluster's keys of each resource by those of its override, and adds the results to done.
@@ -86,6 +83,7 @@ func resumeMerge(ctx context.Context, cfg Config, st *migrationpb.StatusResponse
 // REQUIRES: the main cluster's migration has finished at done.Revision.
 func mergeOverrides(ctx context.Context, cfg Config, done *FinishResult) error {
 	cfg.mergedAt = done.Revision
+	var lost int64
 	for _, r := range cfg.Resources {
 		one, err := finishResources(ctx, cfg.ofOverride(r))
 		if err != nil {
@@ -93,7 +91,12 @@ func mergeOverrides(ctx context.Context, cfg Config, done *FinishResult) error {
 				r.Prefix, err)
 		}
 		done.Resources = append(done.Resources, one.Resources...)
-		done.LostRevisions += one.LostRevisions
+		lost += one.LostRevisions
 	}
-	return nil
+	// A client may have written to the main cluster meanwhile.
+	return checkFinished(ctx, cfg, done.Revision, func(ctx context.Context, m *migration) error {
+		inMain, err := m.countLost(ctx, done.Revision)
+		done.LostRevisions = inMain + lost
+		return err
+	})
 }

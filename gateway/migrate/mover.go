@@ -66,7 +66,7 @@ func (mv *mover) inspect(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("destination: %w", err)
 	}
-	// In a merge, the main cluster's keys are what the override has left behind. Its notes are about its own past.
+	// In a merge, the keys and the note up to mergedAt are the main cluster's, and so are out of date.
 	mv.note = Move{Name: mv.Name, Prefix: mv.Prefix, Source: m.source.Name, SourceID: m.source.ClusterId, Checked: m.cfg.mergedAt}
 	mv.noteRevision = 0
 	if len(r.Kvs) > 0 {

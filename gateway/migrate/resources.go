@@ -47,7 +47,8 @@ func (m *migration) openMovers(ctx context.Context) (all, unfinished []*mover, e
 		if err := mv.inspect(ctx); err != nil {
 			return nil, nil, err
 		}
-		if all = append(all, mv); mv.note.FinalRevision == 0 {
+		all = append(all, mv)
+		if mv.note.FinalRevision == 0 {
 			unfinished = append(unfinished, mv)
 		}
 		if mv.noteRevision == 0 && m.cfg.mergedAt == 0 {
@@ -120,8 +121,8 @@ func (m *migration) followResources(ctx context.Context) error {
 		if err = m.moveWatched(ctx, movers); err != nil {
 			break
 		}
+		// Few transactions disturb the destination's clients less, and nobody reads the copy yet.
 		select {
-		case <-m.spool.readable:
 		case <-ticker.C():
 			err = m.refreshHead(ctx)
 			for i := 0; i < len(movers) && err == nil; i++ {

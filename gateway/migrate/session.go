@@ -25,7 +25,7 @@ type session struct {
 	batchInterval time.Duration
 	// isUrgent is set while the source's clients are stopped. Downloads then need no pauses.
 	isUrgent bool
-	// moverID is what this process writes to the owner keys of the resources that it copies.
+	// moverID names this process in the owner keys of the resources that it copies.
 	moverID string
 	// claimed holds the prefixes of those resources.
 	claimed map[string]bool

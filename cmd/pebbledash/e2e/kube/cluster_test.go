@@ -92,7 +92,7 @@ func startCluster(t *testing.T, l layout, dir string, b binaries, r *report) *cl
 
 	// The controller manager and the scheduler must keep their leases through an outage of the store.
 	election := []string{"--leader-elect-lease-duration=60s", "--leader-elect-renew-deadline=45s"}
-	if l.beginsWithEtcd {
+	if l.beginsWithEtcd && !l.outlastsPause {
 		election = nil
 	}
 	managerFlags := append(controlplane.ControllerManagerFlags(c.creds.files, c.creds.kubeconfig(t, "controllers", apiURL, controllers)),

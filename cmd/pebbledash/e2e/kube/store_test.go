@@ -41,6 +41,8 @@ type layout struct {
 	eventTTL time.Duration
 	// beginsWithEtcd gives the members only etcd's flags, and leaves the control plane its default leader election.
 	beginsWithEtcd bool
+	// outlastsPause keeps the leaders' leases, despite beginsWithEtcd, through a restart of kube-apiserver on a busy machine.
+	outlastsPause bool
 	// runsInShort is set if this configuration is also tested under -short, with fewer subtests.
 	runsInShort bool
 }

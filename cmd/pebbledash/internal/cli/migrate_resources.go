@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/gateway/migrate"
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -23,7 +24,7 @@ type resourceFlags struct {
 }
 
 func (f *resourceFlags) add(fs *pflag.FlagSet) {
-	options.ListVar(fs, &f.names, "resources", nil, "Move only these resources of --from, such as events,leases. "+
+	options.ListVar(fs, &f.names, "resources", nil, "Move only these resources, such as events,leases, from the etcd that has them. "+
 		"The new cluster may already serve others.")
 	options.ListVar(fs, &f.overrides, "from-overrides", nil, "kube-apiserver's --etcd-servers-overrides, such as '/events#URL;URL'. "+
 		"These resources are taken from those clusters, with the certificates and the user of --from.")
@@ -33,36 +34,41 @@ func (f *resourceFlags) add(fs *pflag.FlagSet) {
 // apply sets the fields of cfg that describe single resources.
 func (f *resourceFlags) apply(fs *pflag.FlagSet, from *sideFlags, cfg *migrate.Config) (err error) {
 	cfg.OnlyResources = fs.Changed("resources")
-	switch {
-	case cfg.OnlyResources && len(f.names) == 0:
-		return errors.New("--resources is empty; name a resource, or leave the flag out to move the whole cluster")
-	case cfg.OnlyResources && len(f.overrides) > 0:
-		return errors.New("--resources takes no --from-overrides; set --from to the etcd that has these resources")
-	case fs.Changed("etcd-prefix") && len(f.names)+len(f.overrides) == 0:
-		return errors.New("--etcd-prefix needs --resources or --from-overrides; without them all keys are moved")
-	}
 	if cfg.EtcdPrefix, err = route.ParsePrefix(unquote(f.prefix)); err != nil {
 		return err
 	}
-	for _, name := range f.names {
-		r, err := parseResource(unquote(name), cfg.EtcdPrefix)
+	for _, name := range elements(f.names) {
+		r, err := parseResource(name, cfg.EtcdPrefix)
 		if err != nil {
 			return fmt.Errorf("--resources: %w", err)
 		}
 		cfg.Resources = withResource(cfg.Resources, r, cfg.EtcdPrefix)
 	}
-	for _, text := range f.overrides {
+	for _, text := range elements(f.overrides) {
 		r, err := parseOverride(text, cfg.EtcdPrefix, from)
 		if err != nil {
 			return fmt.Errorf("--from-overrides: %w", err)
 		}
 		cfg.Resources = withResource(cfg.Resources, r, cfg.EtcdPrefix)
 	}
+	if name := subcommand.FirstSet(fs, "resources from-overrides"); name != "" && len(cfg.Resources) == 0 {
+		return fmt.Errorf("--%s must not be empty; give it a value, or leave it out", name)
+	}
 	return nil
 }
 
 // unquote removes the blanks and quotation marks that a file or a variable has left around a value.
 func unquote(s string) string { return strings.Trim(s, " \t\r\n\"'") }
+
+// elements returns the elements of a list flag, also if the whole list was in quotation marks.
+func elements(list []string) (all []string) {
+	for e := range strings.SplitSeq(strings.Join(list, ","), ",") {
+		if e = unquote(e); e != "" {
+			all = append(all, e)
+		}
+	}
+	return all
+}
 
 // withResource adds a resource to the list. As in kube-apiserver, the last override of a resource counts.
 func withResource(all []migrate.Resource, r migrate.Resource, prefix route.Prefix) []migrate.Resource {

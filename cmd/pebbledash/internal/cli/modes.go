@@ -72,9 +72,9 @@ func commandModes() map[string][]mode {
 		"members recover": {{uses: "dry-run"}},
 		"members repair":  {{uses: connect.ClientFlagNames + "dry-run"}},
 		"members shrink":  {{uses: connect.ClientFlagNames + "keep timeout settle if-resolves dry-run"}},
-		"migrate":         {{uses: fromFlagNames + toFlagNames + "allow-open-destination"}},
+		"migrate":         migrateModes(""),
 		"migrate abort":   {{uses: toFlagNames + "dry-run"}},
-		"migrate finish":  {{uses: fromFlagNames + toFlagNames + "allow-open-destination force"}},
+		"migrate finish":  migrateModes("force"),
 		"mirror promote":  {{uses: connect.ClientFlagNames + "bump-revision source-lost dry-run yes"}},
 		"mirror reset":    {{uses: connect.ClientFlagNames + "dry-run yes"}},
 		"quota set":       {{uses: connect.ClientFlagNames + "force"}},
@@ -86,6 +86,16 @@ func commandModes() map[string][]mode {
 		},
 		// --initial-memory-map-size tunes etcdutl, and changes no result there either.
 		"snapshot restore": {{uses: newMemberFlagNames + "skip-hash-check resource-groups etcd-prefix initial-memory-map-size"}},
+	}
+}
+
+// migrateModes returns the modes of a command that copies, and has the given flags of its own.
+func migrateModes(own string) []mode {
+	always := fromFlagNames + toFlagNames + own + " allow-open-destination "
+	return []mode{
+		{when: "resources", uses: always + "resources etcd-prefix", refuses: "from-overrides"},
+		{when: "from-overrides", uses: always + "from-overrides etcd-prefix", refuses: "resources"},
+		{uses: always, refuses: "resources from-overrides etcd-prefix"},
 	}
 }
 
