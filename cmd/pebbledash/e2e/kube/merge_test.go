@@ -5,6 +5,7 @@ package kube
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -21,6 +22,7 @@ import (
 const (
 	envMerge    = "PEBBLEDASH_KUBE_MERGE"
 	migratePage = "../../../../docs/operations/migrate.md"
+	nodeLeases  = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
 	kwokNodes   = 5
 	// renewalsPastGrace is a number of a node's renewals that takes longer than the controller manager waits for one.
 	renewalsPastGrace = 7
@@ -167,6 +169,8 @@ func (m *movingIn) followPage(t *testing.T, section string, to *movedStore, vari
 	copying.waitLog(t, 0, "copied", stepTimeout)
 	m.check(t)
 
+	before, err := m.api.get(t.Context(), nodeLeases)
+	require.NoError(t, err)
 	var flag string
 	m.timed(name+": without kube-apiserver", func() {
 		m.apiserver.kill(t)
@@ -185,7 +189,22 @@ func (m *movingIn) followPage(t *testing.T, section string, to *movedStore, vari
 	<-copying.Exited
 	require.True(t, copying.Cmd.ProcessState.Success(), "finish must end the first command")
 	require.Empty(t, m.awaitLeaders(t))
+	m.checkWatchResumes(t, before.Metadata.ResourceVersion)
 	return flag
+}
+
+// checkWatchResumes resumes a watch of the nodes' leases, as a controller does. It must get a renewal, or be told to list again. Real
+// controllers do not always show a failure, because an error during kube-apiserver's start also makes them list again.
+func (m *movingIn) checkWatchResumes(t *testing.T, resourceVersion string) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), stepTimeout)
+	defer cancel()
+	w, err := m.api.watch(ctx, nodeLeases, "resourceVersion", resourceVersion)
+	require.NoError(t, err)
+	defer w.close()
+	e, err := w.next()
+	require.NoError(t, err, "the watch waits for a revision that the store has not reached")
+	require.True(t, e.Type == "MODIFIED" || e.Object.Code == http.StatusGone, "%s", e)
 }
 
 // checkUnharmed waits for longer than the controller manager waits for a node, and then checks the nodes and the leases.
@@ -193,7 +212,7 @@ func (m *movingIn) checkUnharmed(t *testing.T) {
 	t.Helper()
 	versions := map[string]bool{}
 	poll(t, 3*stepTimeout, "the renewals of a node's lease", func(ctx context.Context) bool {
-		if lease, err := m.api.get(ctx, "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/node-0"); err == nil {
+		if lease, err := m.api.get(ctx, nodeLeases+"/node-0"); err == nil {
 			versions[lease.Metadata.ResourceVersion] = true
 		}
 		pauseFor(ctx, time.Second)

@@ -17,6 +17,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
@@ -56,6 +57,16 @@ func (m *migration) requireRefusal(text string, args ...string) {
 	out, err := m.try(slices.Concat(args, m.flags)...)
 	require.Error(m.t, err, out)
 	require.Contains(m.t, out, text)
+}
+
+func awaitExit(t *testing.T, ended <-chan error) (err error) {
+	t.Helper()
+	select {
+	case err = <-ended:
+	case <-clock.Real{}.After(testTimeout):
+		t.Fatal("the command is still running")
+	}
+	return err
 }
 
 // putMany writes n keys below a prefix.
@@ -152,7 +163,7 @@ func testMoveIntoServingCluster(t *testing.T, b binaries, binary string) {
 	require.Contains(t, out, "the move of /registry/events/ from "+from+" is not finished")
 
 	require.Contains(t, m.mustFinish(), fmt.Sprintf("--etcd-servers-overrides='/events#%s,/nodes#%[1]s'", to[1].client))
-	require.NoError(t, <-ended)
+	require.NoError(t, awaitExit(t, ended))
 	stopOthers()
 	want := valuesBelow(t, source, eventKeys)
 	maps.Copy(want, valuesBelow(t, source, nodeKeys))
@@ -236,7 +247,7 @@ func TestMoveIsRefused(t *testing.T) {
 	waitForText(t, m.output, "in step at revision")
 	do(t, dst, clientv3.OpPut(eventKeys+"early", "client"))
 	do(t, source, clientv3.OpPut(eventKeys+"0", "changed"))
-	require.Error(t, <-ended)
+	require.Error(t, awaitExit(t, ended))
 	m.requireRefusal("a client has written, such as \"/registry/events/early\"", "finish")
 	require.Equal(t, "client", valuesBelow(t, dst, eventKeys)[eventKeys+"early"])
 

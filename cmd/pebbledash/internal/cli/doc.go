@@ -8,7 +8,7 @@
 //	signal.go           the signals that stop the process
 //	umask.go            the permissions of new files
 //	migrate.go          the "migrate" commands, with their flags and progress
-//	migrate_resources.go  their flags and results for single resources
+//	migrate_single.go   their flags and results for single resources
 //	side_flags.go       the flags for the source or the destination of a migration or a mirror
 //	mirror.go           "mirror": its flags and variables
 //	mirror_defaults.go  its ports and certificates, where no flag gives them

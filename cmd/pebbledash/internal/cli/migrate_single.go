@@ -57,8 +57,10 @@ func (f *resourceFlags) apply(fs *pflag.FlagSet, from *sideFlags, cfg *migrate.C
 	return nil
 }
 
-// unquote removes the blanks and quotation marks that a file or a variable has left around a value.
-func unquote(s string) string { return strings.Trim(s, " \t\r\n\"'") }
+// padding holds the blanks and quotation marks that a file or a variable may leave around a value.
+const padding = " \t\r\n\"'"
+
+func unquote(s string) string { return strings.Trim(s, padding) }
 
 // elements returns the elements of a list flag, also if the whole list was in quotation marks.
 func elements(list []string) (all []string) {
@@ -97,7 +99,7 @@ func parseResource(spelling string, prefix route.Prefix) (migrate.Resource, erro
 // parseOverride parses one element of kube-apiserver's --etcd-servers-overrides.
 func parseOverride(text string, prefix route.Prefix, from *sideFlags) (migrate.Resource, error) {
 	name, servers, _ := strings.Cut(text, "#")
-	urls := strings.FieldsFunc(unquote(servers), func(c rune) bool { return c == ';' || c == ' ' })
+	urls := strings.FieldsFunc(servers, func(c rune) bool { return strings.ContainsRune(";"+padding, c) })
 	if len(urls) == 0 || strings.Contains(servers, "#") || strings.Contains(text, "@") {
 		// The text is not repeated, because a URL may hold a password.
 		return migrate.Resource{}, errors.New("write each as group/resource#URL;URL, without a user, and separate them by commas; " +
