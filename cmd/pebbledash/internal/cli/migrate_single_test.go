@@ -14,12 +14,12 @@ import (
 func TestMigrateResourceFlags(t *testing.T) {
 	const events = "[{/events /registry/events/ [http://a:1 http://b:1]}]"
 	for args, want := range map[string]string{
-		"--from-overrides=/events#http://a:1;http://b:1":                      events,
-		"--from-overrides='/events # a:1; b:1;',":                             events,
-		`--from-overrides="/events#http://c:1, ev#http://a:1;http://b:1"`:     events,
-		"--from-overrides=/events#http://a:1|--from-overrides=/pods#b:1":      "[{/events /registry/events/ [http://a:1]} {/pods /registry/pods/ [http://b:1]}]",
-		"--from-overrides=/events#http://a:1;b:1|--from-cacert=ca.crt":        "[http://a:1 https://b:1]",
-		"--from-overrides=":                                                   "--from-overrides must not be empty",
+		"--from-overrides=/events#http://a:1;http://b:1":                  events,
+		"--from-overrides='/events # a:1; b:1;',":                         events,
+		`--from-overrides="/events#http://c:1, ev#http://a:1;http://b:1"`: events,
+		"--from-overrides=/events#http://a:1|--from-overrides=/pods#b:1":  "[{/events /registry/events/ [http://a:1]} {/pods /registry/pods/ [http://b:1]}]",
+		"--from-overrides=/events#http://a:1;b:1|--from-cacert=ca.crt":    "[http://a:1 https://b:1]",
+		"--from-overrides=": "--from-overrides must not be empty",
 		"--from-overrides=/events#http://a:1,http://b:1":                      "write each as group/resource#URL;URL",
 		"--from-overrides=/events":                                            "a shell needs quotation marks",
 		"--from-overrides=/events#http://root:secret@a:1":                     "without a user",
