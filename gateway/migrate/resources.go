@@ -51,7 +51,8 @@ func (m *migration) openMovers(ctx context.Context) (all, unfinished []*mover, e
 		if mv.note.FinalRevision == 0 {
 			unfinished = append(unfinished, mv)
 		}
-		if mv.noteRevision == 0 && m.cfg.mergedAt == 0 {
+		// A command that resumes a merge may name other URLs than the one that has checked the overrides.
+		if mv.noteRevision <= m.cfg.mergedAt && !m.cfg.session.hasCheckedOverrides {
 			if err := m.checkResource(ctx, m, r, m.users.have.GetEnabled()); err != nil {
 				return nil, nil, err
 			}
@@ -79,10 +80,12 @@ func (m *migration) checkResource(ctx context.Context, holder *migration, r Reso
 	held, errHeld := holder.src.count(ctx, []byte(r.Prefix), route.PathEnd([]byte(r.Prefix)))
 	inMain, errMain := m.src.count(ctx, []byte(r.Prefix), route.PathEnd([]byte(r.Prefix)))
 	markers, errMarker := m.src.count(ctx, []byte(m.cfg.EtcdPrefix.Join(route.MarkerPath)), nil)
+	// A resource without keys is most likely in another etcd. Only events vanish by themselves.
+	mayBeEmpty := m.cfg.session.isForced || (r.Name == "/events" && inMain == 0 && markers > 0)
 	switch err := cmp.Or(errLogin, errHeld, errMain, errMarker); {
 	case err != nil:
 		return fmt.Errorf("source: %w", err)
-	case held == 0 && (inMain > 0 || markers == 0) && !m.cfg.session.isForced:
+	case held == 0 && !mayBeEmpty:
 		return fmt.Errorf("%s has no keys below %s; check this URL, and give the command kube-apiserver's --etcd-prefix; "+
 			"if the resource has no objects, name it only to \"migrate finish --force\"", holder.url, r.Prefix)
 	case login.isEnabled && !hasUsers && !m.cfg.AllowsOpenDestination:

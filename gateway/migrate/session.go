@@ -29,7 +29,7 @@ type session struct {
 	moverID string
 	// claimed holds the prefixes of those resources.
 	claimed map[string]bool
-	// hasCheckedOverrides is set once [migration.checkOverrides] has reached the other clusters, or need not.
+	// hasCheckedOverrides is set once [migration.checkOverrides] has accepted the other clusters.
 	hasCheckedOverrides bool
 	// isForced is the parameter force of [Finish].
 	isForced bool

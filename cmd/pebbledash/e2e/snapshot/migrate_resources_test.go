@@ -364,6 +364,36 @@ func TestMergeSurvivesKills(t *testing.T) {
 	m.requireRefusal("revisions lost: 2", "finish")
 }
 
+// TestWrongSourceIsRefused names an etcd that lacks the resource. The main etcd has no keys of it either, as is usual.
+func TestWrongSourceIsRefused(t *testing.T) {
+	t.Parallel()
+	b := findBinaries(t)
+	from, main := startOne(t, b.etcd)
+	eventsURL, events := startOne(t, b.etcd)
+	leasesURL, leases := startOne(t, b.etcd)
+	to, dst := startOne(t, b.pebbledash, "--quota-backend-bytes=4000000")
+	do(t, main, clientv3.OpPut("/registry/namespaces/kube-system", "main"))
+	putMany(t, leases, leaseKeys, 3, "lease")
+	for i := range 24 {
+		do(t, events, clientv3.OpPut(fmt.Sprint(eventKeys, i), strings.Repeat("e", 100_000)))
+	}
+	merge := func(eventsURL, leasesURL string) *migration {
+		return newMove(t, b, from, to, "--from-overrides=/events#"+eventsURL+",leases#"+leasesURL)
+	}
+	const refusal = "has no keys below " + leaseKeys
+	newMove(t, b, from, to, "--resources=leases").requireRefusal(refusal, "finish")
+	mirrorOnce(t, b, from, to)
+	merge(leasesURL, eventsURL).requireRefusal(refusal, "finish")
+
+	// The events exceed their built-in quota. That interrupts the merge before it has begun with the leases.
+	merge(eventsURL, leasesURL).requireRefusal("database space exceeded", "finish")
+	run(t, b.pebbledash, "quota", "set", "group:events", "0", "--endpoints="+to)
+	merge(eventsURL, eventsURL).requireRefusal(refusal, "finish")
+	merge(eventsURL, leasesURL).mustFinish()
+	require.Equal(t, valuesBelow(t, leases, leaseKeys), valuesBelow(t, dst, leaseKeys))
+	require.Len(t, valuesBelow(t, dst, eventKeys), 24)
+}
+
 // TestFinishRefusesSecondCluster names two clusters in --from that their IDs do not tell apart.
 func TestFinishRefusesSecondCluster(t *testing.T) {
 	t.Parallel()
