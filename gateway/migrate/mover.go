@@ -53,6 +53,8 @@ type mover struct {
 	granted map[int64]bool
 	// keys counts the source's keys that copyAll has read.
 	keys int64
+	// unleasedKeys counts those of them that have no lease.
+	unleasedKeys int64
 }
 
 func newMover(m *migration, r Resource) *mover {
@@ -203,6 +205,9 @@ func (mv *mover) copyRange(ctx context.Context, from, to []byte) error {
 	missing := map[string]*mvccpb.KeyValue{}
 	for _, kv := range r.Kvs {
 		missing[string(kv.Key)] = kv
+		if kv.Lease == 0 {
+			mv.unleasedKeys++
+		}
 	}
 	err = m.dst.eachPage(ctx, &pb.RangeRequest{Key: from, RangeEnd: to, Limit: valuesPerPage}, func(page *pb.RangeResponse) (err error) {
 		for _, have := range page.Kvs {
@@ -248,6 +253,7 @@ func (mv *mover) end(ctx context.Context, revision int64) error {
 	}
 	mv.note.FinalRevision = revision
 	mv.note.Keys = mv.keys
+	mv.note.UnleasedKeys = mv.unleasedKeys
 	return mv.flush(ctx)
 }
 

@@ -35,6 +35,8 @@ type Move struct {
 	FinalRevision int64 `json:"finalRevision,omitempty"`
 	// Keys is the number of keys at the end of the move.
 	Keys int64 `json:"keys,omitempty"`
+	// UnleasedKeys is how many of them had no lease.
+	UnleasedKeys int64 `json:"unleasedKeys,omitempty"`
 }
 
 func decodeMove(kv *mvccpb.KeyValue) (note Move, err error) {

@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -192,8 +191,7 @@ func finishResources(ctx context.Context, cfg Config) (done FinishResult, err er
 			}
 			// A client may have written to the source since the last check.
 			var lost int64
-			m.cfg.Resources = []Resource{mv.Resource}
-			lost, err = m.countLost(ctx, mv.note.FinalRevision)
+			lost, err = mv.countLost(ctx)
 			done.LostRevisions += lost
 			done.Resources = append(done.Resources, mv.note)
 		}
@@ -227,14 +225,32 @@ func (m *migration) finishMoves(ctx context.Context, movers []*mover) error {
 	return nil
 }
 
-// countNewerKeys counts the source's keys of the resources that were written after the given revision.
-func (m *migration) countNewerKeys(ctx context.Context, revision int64) (n int64, err error) {
-	for _, r := range m.cfg.Resources {
-		request := &pb.RangeRequest{Key: []byte(r.Prefix), RangeEnd: route.PathEnd([]byte(r.Prefix)), KeysOnly: true, Limit: namesPerPage}
-		err = errors.Join(err, m.src.eachPage(ctx, request, func(page *pb.RangeResponse) error {
-			n += int64(len(slices.DeleteFunc(slices.Clone(page.Kvs), func(kv *mvccpb.KeyValue) bool { return kv.ModRevision <= revision })))
-			return nil
-		}))
+// countLost returns the number of revisions in which clients have written the resource at the source after its move. If those cannot
+// be examined, it returns the least number of keys that they have changed.
+func (mv *mover) countLost(ctx context.Context) (int64, error) {
+	m := mv.m
+	final := mv.note.FinalRevision
+	m.cfg.Resources = []Resource{mv.Resource}
+	w, err := m.writesAfter(ctx, final)
+	if err == nil && w.head < final {
+		return 0, fmt.Errorf("%s was moved at revision %d of %s, which is now at %d, and so was restored or emptied; to move it again, %s",
+			mv.Prefix, final, m.url, w.head, startOverAdvice(mv.Prefix))
 	}
-	return n, err
+	if !errors.Is(err, errWatchCompacted) && !errors.Is(err, errFarBehind) {
+		return w.count, err
+	}
+	var written, unchanged int64
+	request := &pb.RangeRequest{Key: []byte(mv.Prefix), RangeEnd: route.PathEnd([]byte(mv.Prefix)), KeysOnly: true, Limit: namesPerPage}
+	err = m.src.eachPage(ctx, request, func(page *pb.RangeResponse) error {
+		for _, kv := range page.Kvs {
+			if kv.ModRevision > final {
+				written++
+			} else {
+				unchanged++
+			}
+		}
+		return nil
+	})
+	// Only a client removes a key that has no lease.
+	return max(written, mv.note.UnleasedKeys-unchanged), err
 }

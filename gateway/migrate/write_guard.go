@@ -153,9 +153,6 @@ func (c *cluster) isExpiry(ctx context.Context, e *mvccpb.Event, leaseEnded map[
 func (m *migration) countLost(ctx context.Context, revision int64) (int64, error) {
 	w, err := m.writesAfter(ctx, revision)
 	if errors.Is(err, errWatchCompacted) || errors.Is(err, errFarBehind) {
-		if m.cfg.OnlyResources {
-			return m.countNewerKeys(ctx, revision)
-		}
 		// The revisions cannot be examined. Assume that all of them were client writes.
 		return w.head - revision, nil
 	}

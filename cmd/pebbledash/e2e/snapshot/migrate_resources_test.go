@@ -394,6 +394,37 @@ func TestWrongSourceIsRefused(t *testing.T) {
 	require.Len(t, valuesBelow(t, dst, eventKeys), 24)
 }
 
+// TestRepeatedFinishSeesStaleCopy changes the source after a move in ways that leave no newer key.
+func TestRepeatedFinishSeesStaleCopy(t *testing.T) {
+	t.Parallel()
+	b := findBinaries(t)
+	twins := []string{"--initial-advertise-peer-urls=http://127.0.0.1:1", "--initial-cluster=m0=http://127.0.0.1:1"}
+	from, source := startOne(t, b.etcd, twins...)
+	to, _ := startOne(t, b.pebbledash)
+	lease, err := source.Grant(t.Context(), 3600)
+	require.NoError(t, err)
+	putMany(t, source, nodeKeys, 2, "node")
+	do(t, source, clientv3.OpPut(nodeKeys+"leased", "node", clientv3.WithLease(lease.ID)))
+	m := newMove(t, b, from, to, "--resources=nodes")
+	m.mustFinish()
+	forgetChanges := func() {
+		do(t, source, clientv3.OpPut("/registry/pods/a", "stays"))
+		compact(t, source, 0)
+	}
+
+	_, err = source.Revoke(t.Context(), lease.ID)
+	require.NoError(t, err)
+	forgetChanges()
+	m.mustFinish()
+	do(t, source, clientv3.OpDelete(nodeKeys+"0"))
+	forgetChanges()
+	m.requireRefusal("revisions lost: 1", "finish")
+
+	restoredURL, restored := startOne(t, b.etcd, twins...)
+	putMany(t, restored, nodeKeys, 2, "other")
+	newMove(t, b, restoredURL, to, "--resources=nodes").requireRefusal("was restored or emptied", "finish")
+}
+
 // TestFinishRefusesSecondCluster names two clusters in --from that their IDs do not tell apart.
 func TestFinishRefusesSecondCluster(t *testing.T) {
 	t.Parallel()
