@@ -360,9 +360,22 @@ func (mv *mover) commit(ctx context.Context, txn *pb.TxnRequest) (*pb.TxnRespons
 	}
 	r, err := mv.m.dst.kv.Txn(ctx, txn)
 	if err != nil {
-		return nil, fmt.Errorf("destination: %w", err)
+		return nil, fmt.Errorf("destination: %w%s", err, limitAdvice(err))
 	}
 	return r, nil
+}
+
+// limitAdvice says how to raise the destination's limit that has refused a transaction. It returns "" for other errors.
+func limitAdvice(err error) string {
+	switch {
+	case isEtcdError(err, rpctypes.ErrGRPCNoSpace):
+		return `; "pebbledash quota list" shows the quota that is nearly full; raise it, as in "pebbledash quota set group:events SIZE"`
+	case isEtcdError(err, rpctypes.ErrGRPCTooManyOps):
+		return "; restart its members with at least the default --max-txn-ops"
+	case isEtcdError(err, rpctypes.ErrGRPCRequestTooLarge):
+		return "; restart its members with a higher --max-request-bytes"
+	}
+	return ""
 }
 
 // leaseOf returns the destination's ID for a lease of the source. The destination may use the source's ID for a lease of its own. A

@@ -386,7 +386,7 @@ func TestWrongSourceIsRefused(t *testing.T) {
 	merge(leasesURL, eventsURL).requireRefusal(refusal, "finish")
 
 	// The events exceed their built-in quota. That interrupts the merge before it has begun with the leases.
-	merge(eventsURL, leasesURL).requireRefusal("database space exceeded", "finish")
+	merge(eventsURL, leasesURL).requireRefusal("pebbledash quota set group:events", "finish")
 	run(t, b.pebbledash, "quota", "set", "group:events", "0", "--endpoints="+to)
 	merge(eventsURL, eventsURL).requireRefusal(refusal, "finish")
 	merge(eventsURL, leasesURL).mustFinish()
