@@ -49,8 +49,8 @@ var importOrder = []string{
 	"storage/internal/peerapi", "storage/internal/datadir", "storage/internal/identity",
 	"storage/peer", "storage/evaluate/codec", "storage/sequencer", "storage/group",
 	"storage/evaluate", "storage/keyspace", "storage/revline", "storage/lease", "storage/history", "storage/auditlog", "storage/backup", "storage/route",
-	"storage/snapshot", "storage/bolt", "storage/raftlog", "storage/mvcc", "storage/engine", "storage/auth",
-	"storage/alarm",
+	"storage/snapshot", "storage/bolt", "storage/raftlog", "storage/mvcc", "storage/engine", "storage/headroom",
+	"storage/auth", "storage/alarm",
 }
 
 // vagueNames lists package names that say nothing about the package's contents.
