@@ -55,7 +55,8 @@
 //  3. A segment is overwritten only after a synced record has dropped all of the segment's entries.
 //  4. Open syncs the data that it finds before relying on it, unless Config.ReadOnly is set.
 //  5. The stored [Mark] is never ahead of the synced records. It is written after each sync, before Write returns.
-//     So a log that ends before the mark is damaged. Only after a power cut can the mark lack a synced record.
+//     So a log that ends before the mark is damaged. The mark can lack a synced record after a power cut, and with
+//     [Files.StoreMarkInBackground] after any crash.
 //
 // Write, Read and Load may be called concurrently.
 package raftlog

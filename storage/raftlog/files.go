@@ -14,6 +14,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/pkg/openfiles"
 	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/headroom"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -75,12 +76,21 @@ type Config struct {
 // Files stores the logs of all groups of a member.
 type Files struct {
 	cfg Config
+	// disk is set by SetDisk. It may be nil.
+	disk *headroom.Disk
 	// bytesWritten counts all bytes written. size is the current total size of the log files.
 	bytesWritten, size atomic.Int64
 	// note is the open file of Config.MarkPath, or nil.
 	note *engine.Note
 	// markUnsynced is set if that file has changed since its last sync.
 	markUnsynced atomic.Bool
+	// noteMu is held while that file is written, and guards noted. Acquire it before mu.
+	noteMu sync.Mutex
+	// noted is the file's content.
+	noted Mark
+	// markMoved wakes the goroutine of StoreMarkInBackground, for which background waits. It is nil without that goroutine.
+	markMoved  chan struct{}
+	background sync.WaitGroup
 
 	// writeMu serializes writers, and guards the fields between here and mu. Acquire writeMu before mu.
 	writeMu sync.Mutex
@@ -134,6 +144,9 @@ func (f *Files) Resume() error {
 	return f.openMark()
 }
 
+// SetDisk makes the files grow in steps that the disk takes without a queue. REQUIRES: no other call is in progress.
+func (f *Files) SetDisk(d *headroom.Disk) { f.disk = d }
+
 func (f *Files) newest() *segment { return f.segments[len(f.segments)-1] }
 
 // Close closes the files. REQUIRES: no other call is in progress.
@@ -141,6 +154,10 @@ func (f *Files) Close() error {
 	var err error
 	if f.w.file != nil {
 		err = f.w.file.Close()
+	}
+	if f.markMoved != nil {
+		close(f.markMoved)
+		f.background.Wait()
 	}
 	if f.note != nil {
 		err = errors.Join(err, f.SyncMark(), f.note.Close())

@@ -98,24 +98,67 @@ func (f *Files) openMark() (err error) {
 	if f.note, err = engine.OpenNote(f.cfg.FS, f.cfg.MarkPath); err != nil {
 		return err
 	}
-	return errors.Join(f.storeMark(), f.SyncMark(), engine.SyncDir(f.cfg.FS, f.cfg.FS.PathDir(f.cfg.MarkPath)))
+	return errors.Join(f.writeNote(f.mark), f.SyncMark(), engine.SyncDir(f.cfg.FS, f.cfg.FS.PathDir(f.cfg.MarkPath)))
 }
 
-// storeMark writes f.mark without a sync. REQUIRES: the log is synced that far.
-func (f *Files) storeMark() error {
-	if f.note == nil {
-		return nil
+// StoreMarkInBackground keeps writes from waiting for the disk of Config.MarkPath. The stored mark may then lack the last
+// records after the death of the process, as it may after a power cut.
+//
+// REQUIRES: the files are open for writing, and no other call is in progress.
+func (f *Files) StoreMarkInBackground() {
+	f.markMoved = make(chan struct{}, 1)
+	f.background.Go(func() {
+		for range f.markMoved {
+			if err := f.storeMark(); err != nil {
+				f.cfg.Fatal(fmt.Errorf("raftlog: cannot write to %s: %w", f.cfg.MarkPath, err))
+				return
+			}
+		}
+	})
+}
+
+// advanceMark is called after each sync, before the caller acknowledges the write.
+func (f *Files) advanceMark() error {
+	if f.markMoved == nil {
+		return f.storeMark()
 	}
-	var b [markBytes]byte
-	binary.BigEndian.PutUint64(b[:], uint64(f.mark.Born))
-	binary.BigEndian.PutUint64(b[8:], f.mark.Segment)
-	binary.BigEndian.PutUint64(b[16:], uint64(f.mark.Offset))
-	defer f.markUnsynced.Store(true)
-	return f.note.Write(b[:])
+	select {
+	case f.markMoved <- struct{}{}:
+	default:
+	}
+	return nil
 }
 
-// SyncMark makes the stored mark survive a power cut. It does not delay writers.
+// storeMark writes f.mark without a sync, if it has changed.
+func (f *Files) storeMark() error {
+	f.noteMu.Lock()
+	defer f.noteMu.Unlock()
+	if mark := f.Mark(); f.note != nil && mark != f.noted {
+		return f.writeNote(mark)
+	}
+	return nil
+}
+
+func (f *Files) writeNote(mark Mark) error {
+	var b [markBytes]byte
+	binary.BigEndian.PutUint64(b[:], uint64(mark.Born))
+	binary.BigEndian.PutUint64(b[8:], mark.Segment)
+	binary.BigEndian.PutUint64(b[16:], uint64(mark.Offset))
+	defer f.markUnsynced.Store(true)
+	if err := f.note.Write(b[:]); err != nil {
+		return err
+	}
+	f.noted = mark
+	return nil
+}
+
+// SyncMark makes the mark survive a power cut. It does not delay writers.
 func (f *Files) SyncMark() error {
+	if f.markMoved != nil {
+		if err := f.storeMark(); err != nil {
+			return err
+		}
+	}
 	if !f.markUnsynced.Swap(false) {
 		return nil
 	}

@@ -1,6 +1,7 @@
 package raftlog
 
 import (
+	"cmp"
 	"crypto/rand"
 	"encoding/binary"
 	"errors"
@@ -130,7 +131,7 @@ func (f *Files) writeStates() {
 // preallocate appends zeros to the file when the next record does not fit. Later records overwrite the
 // zeros and leave the file's size unchanged, so syncing these records is twice as fast.
 func (f *Files) preallocate(s *segment, bytes int64) error {
-	zeros := min(preallocateBytes, f.cfg.SegmentBytes/4)
+	zeros := min(preallocateBytes, f.cfg.SegmentBytes/4, cmp.Or(f.disk.StepBytes(), math.MaxInt64))
 	// Skip preallocation if the record fits, or if the file has reached SegmentBytes. Also skip it while records are large:
 	// the zeros would then take more of the disk's bandwidth than the file system's journal does.
 	f.meanRecordBytes += (bytes - f.meanRecordBytes) / 4

@@ -91,8 +91,7 @@ func (f *Files) write(changes []Change, sync bool) error {
 	if err := f.applyRecord(at, changes); err != nil || f.unsynced {
 		return err
 	}
-	// Store the mark before the caller acknowledges the write.
-	if err := f.storeMark(); err != nil {
+	if err := f.advanceMark(); err != nil {
 		return err
 	}
 	return f.removeObsolete()
