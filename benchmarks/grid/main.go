@@ -150,7 +150,8 @@ func measureCells(ctx context.Context, p *plan, t *table) ([][]comparison, error
 func measureOnce(p *plan, c cell, t *table, measure func(store) (figures, error)) ([]figures, error) {
 	results := make([]figures, len(p.stores))
 	var group errgroup.Group
-	if c.measuresProcessors() {
+	// Where only operations are limited, large batches can still fill the processors.
+	if c.disk.bytesPerSecond == 0 {
 		group.SetLimit(1)
 	}
 	for i, s := range p.stores {
@@ -247,7 +248,7 @@ func describe(ctx context.Context, p *plan, args []string) (*about.About, error)
 		for _, c := range p.cells {
 			a.Add("cell "+c.String(), "%s", describeIsolation(c, p.writersIn(c)))
 		}
-		a.Add("measured", "from %v into the storm, after a prefill of %d MiB; on limited disks all stores at once", stormOnset, p.prefillMiB)
+		a.Add("measured", "from %v into the storm, after a prefill of %d MiB; where bytes are limited, all stores at once", stormOnset, p.prefillMiB)
 	} else {
 		a.Add("measured", "%v of load after a prefill of %d MiB", p.measure, p.prefillMiB)
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/throttle"
 	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/headroom"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -22,6 +23,8 @@ import (
 type Config struct {
 	Dir string
 	FS  engine.FS
+	// Disk paces the writes of tables. It may be nil.
+	Disk *headroom.Disk
 	// Planes holds the control planes whose requests are stored.
 	Planes *route.Planes
 	// Horizon returns the retention cutoff for an etcd key. The key's audit events are dropped if they are older than
@@ -137,7 +140,7 @@ func open(cfg Config) (*Log, error) {
 	})
 	err := l.breaker.Open(engine.Config{
 		Dir: cfg.Dir, FS: cfg.FS, EnableWAL: true, CacheBytes: cacheBytes, MemTableBytes: memTableBytes,
-		Logger: cfg.Logger, Clock: cfg.Clock,
+		Logger: cfg.Logger, Clock: cfg.Clock, Disk: cfg.Disk,
 	}, func(db *engine.DB) (err error) {
 		l.db = db
 		if l.sequence, err = l.lastSequence(); err != nil {

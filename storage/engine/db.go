@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/pebbledash/pebbledash/storage/headroom"
 )
 
 // DB is an open Pebble database.
@@ -37,6 +39,8 @@ type DB struct {
 	unflushed *unflushedCount
 	// debt is nil unless the database is writable.
 	debt *debtMeter
+	// disk is Config.Disk.
+	disk *headroom.Disk
 	// manifestPath is the last result of findManifest, or nil.
 	manifestPath atomic.Pointer[string]
 	// probeMu serializes test writes, which share their files. No other lock is taken under it.

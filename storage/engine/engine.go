@@ -11,6 +11,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/openfiles"
+	"github.com/pebbledash/pebbledash/storage/headroom"
 )
 
 // Aliases for Pebble's types.
@@ -81,6 +82,8 @@ type Config struct {
 	Dir string
 	// FS defaults to the operating system's file system.
 	FS FS
+	// Disk, if set, paces the writes of tables and blob files.
+	Disk *headroom.Disk
 	// EnableWAL enables the write-ahead log. Without it, a crash rolls the database back to its last memtable flush.
 	EnableWAL bool
 	// CacheBytes bounds the block cache, if Cache is nil.
@@ -142,7 +145,7 @@ func Open(cfg Config) (*DB, error) {
 			}
 		}
 	}
-	pace := new(writeback)
+	pace := &writeback{disk: cfg.Disk}
 	tables := &bufferedFS{FS: stop, pace: pace}
 	opts := &pebble.Options{
 		FormatMajorVersion:          formatVersion,
@@ -219,5 +222,6 @@ func Open(cfg Config) (*DB, error) {
 	d.hasWAL = cfg.EnableWAL
 	d.excises = &stop.excises
 	d.debt = tables.debt
+	d.disk = cfg.Disk
 	return d, nil
 }

@@ -81,9 +81,9 @@ func NewTableWriter(db *DB, fs FS, path string) (*TableWriter, error) {
 	// Pebble normally moves the older versions of a key into separate "value blocks". Turn this off in a database that
 	// is tuned for size, because the versions compress better next to each other.
 	options.DisableValueBlocks = db.packed
-	if db.packed {
+	if db.packed || db.disk != nil {
 		// Sync the table while writing it. One large sync at the end would delay the syncs of other files.
-		f = vfs.NewSyncingFile(inPortions(f, new(writeback)), vfs.SyncingFileOptions{BytesPerSync: 1 << 20})
+		f = vfs.NewSyncingFile(inPortions(f, &writeback{disk: db.disk}), vfs.SyncingFileOptions{BytesPerSync: 1 << 20})
 	}
 	w := sstable.NewWriter(objstorageprovider.NewFileWritable(newBufferedFile(f)), options)
 	return &TableWriter{w: w, maxValueBytes: min(max(db.memTableBytes, 4<<20), 32<<20)}, nil

@@ -31,7 +31,7 @@ func (fs *bufferedFS) Create(name string, category vfs.DiskWriteCategory) (vfs.F
 	if err != nil || (!strings.HasSuffix(name, tableSuffix) && !strings.HasSuffix(name, blobSuffix)) {
 		return f, err
 	}
-	return newBufferedFile(&meteredFile{File: inPortions(f, fs.pace), meter: fs.debt, isFlush: category == flushCategory}), nil
+	return newBufferedFile(inPortions(&meteredFile{File: f, meter: fs.debt, isFlush: category == flushCategory}, fs.pace)), nil
 }
 
 // newBufferedFile buffers the writes to f. The caller must write sequentially, and must not read the file.

@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/headroom"
 )
 
 const (
@@ -33,9 +34,12 @@ const (
 // writeback hands new tables and blob files to the disk in portions, one at a time. A sync of the raft log waits for
 // everything that the disk has been given, which would otherwise be a whole flush.
 //
-// A flush, an LSM compaction and the history each have one portion on its way, so they share a busy disk equally.
+// A flush, an LSM compaction and the history each have one portion on its way, so they share a busy disk equally. If the
+// disk's limit is known, each portion waits for its allowance.
 type writeback struct {
-	// debt is the database's meter. If it is nil, no portion is small.
+	// disk may be nil.
+	disk *headroom.Disk
+	// debt is the database's meter. If it is nil, no portion is small, and all are urgent.
 	debt *debtMeter
 	// numPortions counts the portions since the last call of takeBusy.
 	numPortions atomic.Int64
@@ -63,6 +67,9 @@ func (w *writeback) handOver(bytes int64, now time.Time) {
 
 // portion returns the size of the next portion.
 func (w *writeback) portion(now time.Time) int64 {
+	if bytes := w.disk.StepBytes(); bytes > 0 {
+		return min(bytes, maxPortionBytes)
+	}
 	if w.debt != nil {
 		if d := w.debt.debt(w.debt.clock.Now()); d.Bytes < d.MaxBytes/calmDivisor {
 			return smallPortionBytes
@@ -72,6 +79,15 @@ func (w *writeback) portion(now time.Time) int64 {
 	defer w.mu.Unlock()
 	bytes := int64(w.speedLocked(now) * portionTime.Seconds())
 	return min(max(bytes-bytes%portionBytes, portionBytes), maxPortionBytes)
+}
+
+// isUrgent is false while the database can take more writes without this one.
+func (w *writeback) isUrgent() bool {
+	if w.debt == nil {
+		return true
+	}
+	d := w.debt.debt(w.debt.clock.Now())
+	return d.Bytes >= d.MaxBytes
 }
 
 // isBusy reports whether more than a quarter of the portions since the last call of takeBusy found the disk busy.
@@ -86,8 +102,8 @@ type portionedFile struct {
 	pace *writeback
 	// written counts the bytes of the file. The disk has been given the first handedOver of them.
 	written, handedOver int64
-	// syncsFully is set if each portion would cost a whole sync, as on file systems other than ext4. Pebble's own sync
-	// after each MiB must then do.
+	// syncsFully is set if each portion would cost a whole sync, as on file systems other than ext4. Portions are then
+	// as large as they can be, unless the disk's limit is known.
 	syncsFully bool
 }
 
@@ -100,21 +116,54 @@ func inPortions(f vfs.File, pace *writeback) vfs.File {
 }
 
 // Write implements File.
-func (f *portionedFile) Write(p []byte) (int, error) {
-	n, err := f.File.Write(p)
-	f.written += int64(n)
-	began := clock.Real{}.Now()
-	if err != nil || f.syncsFully || f.written-f.handedOver < f.pace.portion(began) {
-		return n, err
-	}
-	// SyncTo waits for the previous portion, but not for this one.
-	f.syncsFully, err = f.SyncTo(f.written)
-	f.pace.handOver(f.written-f.handedOver, began)
-	f.handedOver = f.written
-	if waited := (clock.Real{}).Since(began); waited >= minBusyWait && err == nil {
-		f.pace.numSlow.Add(1)
-		// Leave a busy disk to the raft log for a third of the time.
-		<-clock.Real{}.After(min(waited/2, maxRest))
+func (f *portionedFile) Write(p []byte) (n int, err error) {
+	for n < len(p) && err == nil {
+		portion := f.pace.portion(clock.Real{}.Now())
+		if f.syncsFully && f.pace.disk.StepBytes() == 0 {
+			portion = maxPortionBytes
+		}
+		// A value may be larger than many portions.
+		part := p[n:]
+		part = part[:min(int64(len(part)), max(f.handedOver+portion-f.written, 1))]
+		var m int
+		m, err = f.File.Write(part)
+		n += m
+		f.written += int64(m)
+		if err == nil && f.written-f.handedOver >= portion {
+			err = f.handOver(f.startPortion)
+		}
 	}
 	return n, err
+}
+
+// startPortion waits for the previous portion, but not for this one.
+func (f *portionedFile) startPortion() (err error) {
+	f.syncsFully, err = f.File.SyncTo(f.written)
+	return err
+}
+
+// SyncTo implements File. It does nothing, because a portion covers all that Pebble asks for.
+func (f *portionedFile) SyncTo(int64) (fullSync bool, err error) { return false, nil }
+
+// Sync implements File.
+func (f *portionedFile) Sync() error { return f.handOver(f.File.Sync) }
+
+// SyncData implements File.
+func (f *portionedFile) SyncData() error { return f.handOver(f.File.SyncData) }
+
+// handOver calls sync for the bytes that the disk has not been given yet, when the disk has room for them.
+func (f *portionedFile) handOver(sync func() error) error {
+	bytes := f.written - f.handedOver
+	f.handedOver = f.written
+	began := clock.Real{}.Now()
+	err := f.pace.disk.WritePortion(bytes, f.pace.isUrgent(), sync)
+	f.pace.handOver(bytes, began)
+	if waited := (clock.Real{}).Since(began); waited >= minBusyWait {
+		f.pace.numSlow.Add(1)
+		if err == nil && !f.syncsFully && !f.pace.disk.HasLimit() {
+			// Until the disk's limit is known, leave it to the raft log for a third of the time.
+			<-clock.Real{}.After(min(waited/2, maxRest))
+		}
+	}
+	return err
 }

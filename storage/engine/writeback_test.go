@@ -11,6 +11,9 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/headroom"
 )
 
 // portionFS records the sizes of the portions in which flushes reach the disk.
@@ -70,6 +73,32 @@ func TestPortionsFollowTheDebt(t *testing.T) {
 	}
 	require.Less(t, slices.Max(flush(3000)), int64(portionBytes*3/4))
 	require.GreaterOrEqual(t, flush(30_000)[0], int64(portionBytes))
+}
+
+// A flush takes a disk with a known limit in steps of its allowance, even if its values are larger.
+func TestPortionsFollowTheLimit(t *testing.T) {
+	flush := func(limits headroom.Limits) []int64 {
+		fs := &portionFS{FS: vfs.Default}
+		disk := headroom.New(headroom.Config{
+			Limits: limits, Clock: clock.Real{}, Logger: slog.New(slog.DiscardHandler), ProcessorWait: headroom.ProcessorWait,
+		})
+		db, err := Open(Config{
+			Dir: t.TempDir(), FS: fs, MemTableBytes: 32 << 20, Disk: disk,
+			Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { t.Error(err) },
+		})
+		require.NoError(t, err)
+		value := make([]byte, 1<<20)
+		_, _ = rand.NewChaCha8([32]byte{}).Read(value)
+		batch := db.NewBatch()
+		require.NoError(t, batch.Set(AppendVersion([]byte("key"), 1, 0), value, nil))
+		require.NoError(t, db.Commit(batch))
+		require.NoError(t, batch.Close())
+		require.NoError(t, db.Flush())
+		require.NoError(t, db.Close())
+		return fs.sizes
+	}
+	require.EqualValues(t, smallPortionBytes, flush(headroom.Limits{IsNone: true})[0])
+	require.Equal(t, slices.Repeat([]int64{128 << 10}, 8), flush(headroom.Limits{BytesPerSecond: 100 * 128 << 10}))
 }
 
 // A disk that delays each portion gets large ones. One that lacks bandwidth does not, although it writes in bursts.

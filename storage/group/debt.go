@@ -22,6 +22,10 @@ type Debt struct {
 	IsWriting bool
 	// Lag is how long it has known of a revision that it has not applied.
 	Lag time.Duration
+	// Allowance is the bytes that its raft log should write in a second at most, or 0.
+	Allowance int64
+	// DiskLimit is the limit from which Allowance follows. It changes far less often.
+	DiskLimit int64
 }
 
 // room holds the bytes that one member can still take.
@@ -60,9 +64,12 @@ type debts struct {
 	isWaitingForSpare bool
 	// spareWaitAt is when these two were last updated.
 	spareWaitAt time.Time
-	// recentBytes holds what each flow has written lately, while room was short. It is nil at other times.
+	// recentBytes holds what each flow has written lately, while room was short or an allowance applied. It is nil at other times.
 	recentBytes map[Flow]float64
 	decayedAt   time.Time
+	// lightAt is when recentBytes last had a flow that was not heavy, or when it was made.
+	lightAt   time.Time
+	allowance allowance
 	// waiting holds the groups that may have requests without room.
 	waiting []*Group
 	// rooms is scratch space.

@@ -2,7 +2,7 @@ package group
 
 import "time"
 
-// moveAffordableFirst moves the requests for which the debt leaves room to the front of the queue, and returns their
+// moveAffordableFirst moves the requests for which the debt and the allowance leave room to the front of the queue, and returns their
 // number. The requests of each flow keep their order.
 func (g *Group) moveAffordableFirst(now time.Time) int {
 	roomOf := g.cfg.Pacer.roomOfFlows(g, now)
@@ -11,14 +11,23 @@ func (g *Group) moveAffordableFirst(now time.Time) int {
 	}
 	rooms := map[Flow]int64{}
 	hasRoom := false
+	const never = time.Hour
+	leastWait := never
 	for i, p := range g.queue {
 		if i > 0 && p.Flow == g.queue[i-1].Flow {
 			continue
 		}
 		if _, ok := rooms[p.Flow]; !ok {
-			rooms[p.Flow] = roomOf(p)
-			hasRoom = hasRoom || rooms[p.Flow] > 0
+			bytes, wait := roomOf(p)
+			rooms[p.Flow] = bytes
+			hasRoom = hasRoom || bytes > 0
+			if wait > 0 {
+				leastWait = min(leastWait, wait)
+			}
 		}
+	}
+	if leastWait < never {
+		g.allowanceTimer.Reset(leastWait)
 	}
 	if !hasRoom {
 		return 0

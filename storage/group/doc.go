@@ -51,6 +51,7 @@
 //	debt_voters.go    the voter whose debt counts
 //	debt_flows.go     what each flow has written lately, and its room
 //	debt_queue.go     moves the requests with room to the front of the queue
+//	allowance.go      the rate of entries at which the disks of a quorum have no queue
 //	applier.go        applying committed entries to the state
 //
 //	entry.go          the kinds of entries, and their encoding

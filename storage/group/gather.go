@@ -9,6 +9,8 @@ import (
 // A slow sync costs nearly the same whatever it carries. If the next one began at once, it would miss the requests that
 // have piled up in the groups' queues, and the next requests of the clients that were just answered. So a busy log
 // writer on a slow disk pauses briefly, and then makes a last call: the groups evaluate all that their budget allows.
+//
+// On a disk at its limit, the pause lasts until the allowance has room for one more sync.
 
 const (
 	// minSlowSync is the mean duration of a sync from which gathering pays.
@@ -40,13 +42,14 @@ func (h *syncHistory) add(took time.Duration, ended time.Time) {
 // shouldGatherLocked reports whether the next write should wait for further entries. REQUIRES: w.writeMu is held.
 func (w *LogWriter) shouldGatherLocked() bool {
 	h := &w.syncs
-	return h.wasShared && h.mean >= minSlowSync && w.clock.Since(h.ended) < h.mean
+	return (h.wasShared && h.mean >= minSlowSync && w.clock.Since(h.ended) < h.mean) || w.disk.SyncDelay() > 0
 }
 
 // gatherLocked lets the groups add their waiting requests to the next write. REQUIRES: w.writeMu is held.
 func (w *LogWriter) gatherLocked() {
 	// The timers are real, so that a write never waits for a test to move a manual clock.
-	if left := min(w.syncs.mean/pauseShare, maxPause) - w.clock.Since(w.syncs.ended); left > 0 {
+	left := min(w.syncs.mean/pauseShare, maxPause) - w.clock.Since(w.syncs.ended)
+	if left = max(left, w.disk.SyncDelay()); left > 0 {
 		<-clock.Real{}.After(left)
 	}
 	w.mu.Lock()

@@ -171,6 +171,8 @@ type Group struct {
 
 	// ticks holds a tick that has not been handled yet.
 	ticks chan time.Time
+	// allowanceTimer wakes the loop when the allowance has room for a waiting flow.
+	allowanceTimer clock.Timer
 	// turn holds a value while a goroutine runs the loop's code (see visit.go).
 	turn chan struct{}
 
@@ -191,12 +193,14 @@ type Group struct {
 	// lastBatchLen is the number of requests in the most recently evaluated batch.
 	lastBatchLen int
 	compressor   compressor
-	role         raft.StateType
-	election     electionTimer
-	nomination   nomination
-	probes       probes
-	flights      flights
-	fair         fairOrder
+	// compression is the factor by which the last large entry has shrunk.
+	compression float64
+	role        raft.StateType
+	election    electionTimer
+	nomination  nomination
+	probes      probes
+	flights     flights
+	fair        fairOrder
 	// heldSince is when requests began to be left waiting, or when Config.OnHeld was last called. It is zero if none wait.
 	heldSince time.Time
 	// lastCall is set while the log writer waits for this group's entries (see gather.go).
@@ -262,6 +266,8 @@ func Open(cfg Config) (*Group, error) {
 	if cfg.Core == nil {
 		g.cfg.Core = g
 	}
+	g.allowanceTimer = cmp.Or[clock.Clock](cfg.Clock, clock.Real{}).NewTimer(time.Hour)
+	g.allowanceTimer.Stop()
 	g.inbox.wake = make(chan struct{}, 1)
 	g.prefetches.slots = make(chan struct{}, maxPrefetches)
 	g.status.Store(&Status{})
@@ -398,6 +404,8 @@ func (g *Group) awaitInput() bool {
 	case <-g.stop:
 		return false
 	case <-g.inbox.wake:
+		return true
+	case <-g.allowanceTimer.C():
 		return true
 	}
 }

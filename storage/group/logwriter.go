@@ -10,13 +10,16 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/headroom"
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
 // LogWriter writes the logs of all groups of a member. All appends that arrive during a sync are written as the next
 // batch, with a single sync.
 type LogWriter struct {
-	logs  Logs
+	logs Logs
+	// disk may be nil.
+	disk  *headroom.Disk
 	clock clock.Clock
 	// syncSeconds, if set, observes the duration of each synced write.
 	syncSeconds prometheus.Observer
@@ -51,8 +54,10 @@ type appendRequest struct {
 
 // NewLogWriter starts a LogWriter. It reports the duration of each synced write to the given observer, which may be
 // nil.
-func NewLogWriter(logs Logs, clk clock.Clock, syncSeconds prometheus.Observer) *LogWriter {
-	w := &LogWriter{logs: logs, clock: clk, syncSeconds: syncSeconds, wake: make(chan struct{}, 1), stopped: make(chan struct{})}
+func NewLogWriter(logs Logs, disk *headroom.Disk, clk clock.Clock, syncSeconds prometheus.Observer) *LogWriter {
+	w := &LogWriter{
+		logs: logs, disk: disk, clock: clk, syncSeconds: syncSeconds, wake: make(chan struct{}, 1), stopped: make(chan struct{}),
+	}
 	go w.run()
 	return w
 }
@@ -201,8 +206,11 @@ func (w *LogWriter) commit() {
 	if w.clock != nil {
 		began := w.clock.Now()
 		w.began.Store(&began)
+		bytes := entryBytes(w.changes)
+		w.disk.BeginSync(bytes, began)
 		defer func() {
 			took := w.clock.Since(began)
+			w.disk.EndSync(bytes, began, began.Add(took))
 			w.last.Store(&finishedWrite{began, took})
 			w.syncs.add(took, began.Add(took))
 			w.began.Store(nil)
@@ -217,4 +225,13 @@ func (w *LogWriter) commit() {
 		panic(err)
 	}
 	w.failed = false
+}
+
+func entryBytes(changes []raftlog.Change) (bytes int) {
+	for i := range changes {
+		for _, e := range changes[i].Entries {
+			bytes += len(e.GetData())
+		}
+	}
+	return bytes
 }

@@ -75,7 +75,11 @@ func TestDebtOfOtherVoters(t *testing.T) {
 	large := &Proposal{size: 1 << 20}
 	passes := func(next *Proposal) bool {
 		roomOf := p.roomOfFlows(nil, clk.Now())
-		return roomOf == nil || roomOf(next) > 0
+		if roomOf == nil {
+			return true
+		}
+		bytes, _ := roomOf(next)
+		return bytes > 0
 	}
 	p.SetVoters([]uint64{2}, 0)
 	p.ReportDebt(2, Debt{Bytes: 100 * maxBytes, MaxBytes: maxBytes})

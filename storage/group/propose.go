@@ -57,6 +57,9 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 	})
 }
 
+// maxCompression bounds Group.compression, because the next entry may have other values.
+const maxCompression = 8
+
 // propose hands an entry to raft. The entry stays in flight until it is applied here.
 func (g *Group) propose(e inflightEntry) {
 	if n, _ := g.applier.inflight.size(); n == 0 {
@@ -65,10 +68,16 @@ func (g *Group) propose(e inflightEntry) {
 		g.seq.term = s.GetTerm()
 		g.seq.stalledTicks = 0
 	}
-	if g.needsSplit(len(e.data)) {
+	plainBytes := len(e.data)
+	if g.needsSplit(plainBytes) {
 		e = g.split(e)
+		g.cfg.Pacer.spend(plainBytes)
 	} else {
 		e.data = g.compressor.pack(e.data)
+		g.cfg.Pacer.spend(len(e.data))
+		if plainBytes >= largeRequest {
+			g.compression = min(float64(plainBytes)/float64(len(e.data)), maxCompression)
+		}
 	}
 	g.applier.inflight.add(e)
 	g.proposePending()

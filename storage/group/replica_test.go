@@ -251,7 +251,7 @@ func makeReplica(
 	r.files = openFiles(tb, fs, func(err error) { r.fatal <- err })
 	cfg := replicaConfig(tb, r.files, id, voters, r.observer)
 	c := &testSequencer{recordingObserver: r.observer, line: cfg.Line}
-	cfg.Writer = NewLogWriter(r.files.logs, nil, nil)
+	cfg.Writer = NewLogWriter(r.files.logs, nil, nil, nil)
 	cfg.Clock = r.clock
 	cfg.Transport = transport
 	cfg.Observer = c

@@ -239,7 +239,7 @@ func TestLogWriteDurationIsVisibleInProgress(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, log.Bootstrap(1, 1))
 	manual := clock.NewManual(time.Unix(0, 0))
-	writer := NewLogWriter(db, manual, nil)
+	writer := NewLogWriter(db, nil, manual, nil)
 	require.Zero(t, writer.CurrentWriteDuration())
 	manual.Advance(time.Minute)
 	require.Zero(t, writer.CurrentWriteDuration(), "nothing is written")

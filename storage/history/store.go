@@ -13,6 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/throttle"
 	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/headroom"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -23,6 +24,8 @@ type Config struct {
 	Dir string
 	// FS is the file system. It defaults to the operating system's file system.
 	FS engine.FS
+	// Disk, if set, paces the writes of tables.
+	Disk *headroom.Disk
 	// Prefix is kube-apiserver's --etcd-prefix.
 	Prefix route.Prefix
 	// Planes, if set, takes the place of Prefix.
@@ -216,7 +219,7 @@ func open(cfg Config) (*Store, error) {
 	}
 	err := st.breaker.Open(engine.Config{
 		Dir: cfg.Dir, FS: cfg.FS, EnableWAL: true, Packed: true, CacheBytes: cacheBytes, MemTableBytes: memTableBytes,
-		Logger: cfg.Logger, Clock: cfg.Clock,
+		Logger: cfg.Logger, Clock: cfg.Clock, Disk: cfg.Disk,
 	}, func(db *engine.DB) error {
 		st.db = db
 		if err := st.load(); err != nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/headroom"
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 	"github.com/pebbledash/pebbledash/storage/peer"
@@ -96,6 +97,8 @@ type Config struct {
 	SpreadLeaders bool
 	// NoPacing lets each group evaluate requests as fast as it can log them, whatever that costs the other groups.
 	NoPacing bool
+	// DiskLimits and WALDiskLimits hold what is known about the disks of Dir and WALDir. They need pacing.
+	DiskLimits, WALDiskLimits headroom.Limits
 	// MaxRunningWrites, if not 0, limits the writes of each group that are evaluated but not yet applied.
 	MaxRunningWrites int
 	// LaxReconfig allows a membership change without checking that the cluster will still have a quorum.

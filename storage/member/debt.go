@@ -23,6 +23,10 @@ const (
 	debtReportBytes = 1 << 20
 	// maxLagSamples bounds the revisions that a lagging follower remembers.
 	maxLagSamples = 256
+	// noHeadroom is the message with which the sequencer says that nobody needs headroom. That holds for noHeadroomTicks.
+	// It is part of the protocol between members, and too short for a report.
+	noHeadroom      = "\x00"
+	noHeadroomTicks = 3
 )
 
 // debtReporter tells the sequencer's [group.Pacer] what this member must still write and apply. A quiet follower reports nothing.
@@ -39,12 +43,16 @@ type debtReporter struct {
 	reportedBytes atomic.Int64
 	// isScrubbing is set if compacted versions were being copied to the history at the last tick.
 	isScrubbing atomic.Bool
+	// noHeadroomLeft counts the ticks for which the disks may still be filled.
+	noHeadroomLeft atomic.Int64
 
 	mu sync.Mutex // guards the fields below, and keeps reports in order. The peer transport's locks are taken under it
 	// promised holds the closed revisions that were announced at the latest ticks, and are not reached yet.
 	promised []promisedRevision
 	// wasBusy is set if the last report must be followed by another one.
 	wasBusy bool
+	// seenBytes is the state's count of committed bytes at the last call of report.
+	seenBytes int64
 }
 
 type promisedRevision struct {
@@ -55,12 +63,17 @@ type promisedRevision struct {
 // own returns this member's debt, without its lag.
 func (dr *debtReporter) own(now time.Time) group.Debt {
 	d := dr.db.Debt(now)
-	return group.Debt{Bytes: d.Bytes, MaxBytes: d.MaxBytes, IsWriting: d.IsWriting || dr.isScrubbing.Load()}
+	allowance, limit := dr.env.LogDisk.LogAllowance(now)
+	return group.Debt{
+		Bytes: d.Bytes, MaxBytes: d.MaxBytes, IsWriting: d.IsWriting || dr.isScrubbing.Load(),
+		Allowance: int64(allowance), DiskLimit: int64(limit),
+	}
 }
 
 // tick is called once in a tick.
 func (dr *debtReporter) tick() {
 	dr.isScrubbing.Store(slices.ContainsFunc(dr.replicas.All, func(r *replica.Replica) bool { return r.Store.ScrubPending() }))
+	dr.shareNeed()
 	if dr.network.Peers() == nil {
 		return
 	}
@@ -75,6 +88,22 @@ func (dr *debtReporter) tick() {
 		})
 		dr.pacer.SetVoters(reachable, max(len(reachable)-len(voters)/2, 0))
 	}
+}
+
+// shareNeed tells the disks of all members while nobody needs their headroom. Only the sequencer knows that.
+func (dr *debtReporter) shareNeed() {
+	if dr.pacer != nil && dr.replicas.Leads(dr.replicas.Core) && !dr.pacer.NeedsHeadroom() {
+		dr.noHeadroomLeft.Store(1)
+		replicas := dr.replicas.Core.Replicas()
+		for _, id := range slices.Concat(replicas.Voters, replicas.Learners) {
+			if id != dr.env.ID.MemberID && dr.network.Peers() != nil {
+				dr.network.Peers().SendControl(id, debtGroup, []byte(noHeadroom), false)
+			}
+		}
+	}
+	isNeeded := dr.noHeadroomLeft.Add(-1) < 0
+	dr.env.DataDisk.SetNeeded(isNeeded)
+	dr.env.LogDisk.SetNeeded(isNeeded)
 }
 
 // onFlush is called after each flush of the state, under a mutex of Pebble.
@@ -104,7 +133,9 @@ func (dr *debtReporter) report(isTick bool) {
 	now := dr.env.Clock.Now()
 	d := dr.own(now)
 	d.Lag = dr.lagLocked(now, isTick)
-	isBusy := d.IsWriting || d.Lag > 0 || !isTick
+	committedBytes := dr.db.CommittedBytes()
+	isBusy := d.IsWriting || d.Lag > 0 || !isTick || (d.Allowance > 0 && committedBytes != dr.seenBytes)
+	dr.seenBytes = committedBytes
 	if isBusy || dr.wasBusy {
 		dr.network.Peers().SendControl(leader, debtGroup, encodeDebt(d), false)
 	}
@@ -124,23 +155,34 @@ func (dr *debtReporter) lagLocked(now time.Time, isTick bool) time.Duration {
 	return now.Sub(dr.promised[0].at)
 }
 
-// receive passes a voter's report to the pacer.
+// receive passes a voter's report to the pacer, or takes the sequencer's noHeadroom.
 func (dr *debtReporter) receive(from uint64, payload []byte) {
+	if string(payload) == noHeadroom && from == dr.replicas.Core.Status().Leader {
+		dr.noHeadroomLeft.Store(noHeadroomTicks)
+		return
+	}
 	d, ok := decodeDebt(payload)
 	if ok && dr.pacer != nil && slices.Contains(dr.replicas.Core.Replicas().Voters, from) {
 		dr.pacer.ReportDebt(from, d)
 	}
 }
 
-// encodeDebt returns three varints and a byte of flags. The encoding is part of the protocol between members.
+// encodeDebt returns three varints, a byte of flags, and two more varints if there is an allowance. The encoding
+// is part of the protocol between members.
 func encodeDebt(d group.Debt) (b []byte) {
 	for _, n := range [...]int64{d.Bytes, d.MaxBytes, int64(d.Lag)} {
 		b = binary.AppendUvarint(b, uint64(n))
 	}
+	var flags byte
 	if d.IsWriting {
-		return append(b, 1)
+		flags = 1
 	}
-	return append(b, 0)
+	b = append(b, flags)
+	if d.Allowance > 0 {
+		b = binary.AppendUvarint(b, uint64(d.Allowance))
+		b = binary.AppendUvarint(b, uint64(d.DiskLimit))
+	}
+	return b
 }
 
 // decodeDebt reverses encodeDebt. It ignores what a later release may append.
@@ -151,5 +193,10 @@ func decodeDebt(b []byte) (d group.Debt, ok bool) {
 	d.MaxBytes = r.Int()
 	d.Lag = time.Duration(r.Int())
 	d.IsWriting = r.Byte()&1 != 0
-	return d, r.Err() == nil && d.Bytes >= 0 && d.MaxBytes > 0 && max(d.Bytes, d.MaxBytes) < maxBytes
+	if r.Len() > 0 {
+		d.Allowance = r.Int()
+		d.DiskLimit = r.Int()
+	}
+	isInRange := min(d.Bytes, d.Allowance, d.DiskLimit) >= 0 && max(d.Bytes, d.MaxBytes, d.Allowance, d.DiskLimit) < maxBytes
+	return d, r.Err() == nil && d.MaxBytes > 0 && isInRange
 }

@@ -23,6 +23,16 @@ func TestDebtEncoding(t *testing.T) {
 		_, ok := decodeDebt([]byte(debtReport[:n]))
 		require.False(t, ok, "the first %d bytes", n)
 	}
+
+	limited := reportedDebt
+	limited.Allowance = 9
+	limited.DiskLimit = 10
+	require.Equal(t, debtReport+"\x09\x0a", string(encodeDebt(limited)))
+	got, ok = decodeDebt([]byte(debtReport + "\x09\x0a" + "later fields"))
+	require.True(t, ok)
+	require.Equal(t, limited, got)
+	_, ok = decodeDebt([]byte(noHeadroom))
+	require.False(t, ok)
 }
 
 // FuzzDebt checks that exactly the valid debts survive their encoding, and that any bytes yield only a valid one.
@@ -33,10 +43,10 @@ func FuzzDebt(f *testing.F) {
 	f.Add(int64(-1), int64(1), int64(0), false, []byte{})
 	f.Add(int64(1<<50), int64(1), int64(0), false, []byte{})
 	isValid := func(d group.Debt) bool {
-		return d.Bytes >= 0 && d.MaxBytes > 0 && max(d.Bytes, d.MaxBytes) < 1<<50
+		return min(d.Bytes, d.Allowance, d.DiskLimit) >= 0 && d.MaxBytes > 0 && max(d.Bytes, d.MaxBytes, d.Allowance, d.DiskLimit) < 1<<50
 	}
 	f.Fuzz(func(t *testing.T, bytes, maxBytes, lag int64, isWriting bool, rest []byte) {
-		want := group.Debt{Bytes: bytes, MaxBytes: maxBytes, Lag: time.Duration(lag), IsWriting: isWriting}
+		want := group.Debt{Bytes: bytes, MaxBytes: maxBytes, Lag: time.Duration(lag), IsWriting: isWriting, Allowance: 9, DiskLimit: 10}
 		got, ok := decodeDebt(append(encodeDebt(want), rest...))
 		require.Equal(t, isValid(want), ok)
 		if ok {

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/pebbledash/pebbledash/pkg/throttle"
+	"github.com/pebbledash/pebbledash/storage/headroom"
 	"github.com/pebbledash/pebbledash/storage/internal/checksum"
 	"github.com/pebbledash/pebbledash/storage/internal/compaction"
 	"github.com/pebbledash/pebbledash/storage/internal/export"
@@ -64,6 +65,7 @@ type Member struct {
 	transport *replication.Transport
 	promises  *link.Promises
 	debts     *debtReporter
+	disks     headroom.Collector
 	clocks    *tokenkeys.Clocks
 	tokenKeys *tokenkeys.Ring
 

@@ -169,6 +169,7 @@ func (m *Member) register(reg prometheus.Registerer) {
 	}
 	m.recovery.Register(reg)
 	m.fileCheck.Register(reg)
+	reg.MustRegister(m.disks)
 	auto := promauto.With(reg)
 	gauge := func(namespace, subsystem, name, help string, value func() float64) {
 		auto.NewGaugeFunc(prometheus.GaugeOpts{Namespace: namespace, Subsystem: subsystem, Name: name, Help: help}, value)

@@ -256,7 +256,7 @@ func (r *rig) openGroups(fatal func(error)) {
 	r.space = keyspace.New(r.routes, byID)
 	r.line = revline.New(cfg)
 	r.leases.load(t, r.stores[0])
-	r.writer = group.NewLogWriter(r.logs, nil, nil)
+	r.writer = group.NewLogWriter(r.logs, nil, nil, nil)
 	evaluation := evaluate.Config{Leases: r.leases, MinTTL: 1, CurrentRevision: r.line.Current}
 	multiGroup := evaluation
 	multiGroup.Next = r.line.NextMultiGroup

@@ -233,6 +233,8 @@ func (s *memberServer) memberConfig(ver string) member.Config {
 		PeerLocalAddr:           c.PeerLocalAddr,
 		SpreadLeaders:           c.SpreadLeaders,
 		NoPacing:                c.NoWritePacing,
+		DiskLimits:              c.DiskLimits,
+		WALDiskLimits:           c.WALDiskLimits,
 		MaxRunningWrites:        c.MaxRunningWrites(),
 		LaxReconfig:             !c.StrictReconfigCheck,
 		MaxLearners:             c.MaxLearners,

@@ -10,19 +10,22 @@ import (
 
 	dto "github.com/prometheus/client_model/go"
 
+	"github.com/pebbledash/pebbledash/pkg/bytesize"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // These are some of the Prometheus metrics that the health checks read.
 const (
-	syncMetric         = "etcd_disk_wal_fsync_duration_seconds"
-	waitMetric         = "pebbledash_flowcontrol_request_wait_duration_seconds"
-	certificateMetric  = "pebbledash_serving_certificate_expiration_timestamp_seconds"
-	heldMetric         = "pebbledash_member_held_writes_seconds_total"
-	groupRefusedMetric = "pebbledash_gateway_group_refused_total"
-	handledMetric      = "grpc_server_handled_total"
-	changeSetsMetric   = "pebbledash_gateway_sent_change_sets_total"
-	rehearsalMetric    = "pebbledash_gateway_backup_rehearsal_timestamp_seconds"
+	syncMetric           = "etcd_disk_wal_fsync_duration_seconds"
+	waitMetric           = "pebbledash_flowcontrol_request_wait_duration_seconds"
+	certificateMetric    = "pebbledash_serving_certificate_expiration_timestamp_seconds"
+	heldMetric           = "pebbledash_member_held_writes_seconds_total"
+	groupRefusedMetric   = "pebbledash_gateway_group_refused_total"
+	diskLimitMetric      = "pebbledash_headroom_limit_bytes"
+	diskOperationsMetric = "pebbledash_headroom_limit_operations"
+	handledMetric        = "grpc_server_handled_total"
+	changeSetsMetric     = "pebbledash_gateway_sent_change_sets_total"
+	rehearsalMetric      = "pebbledash_gateway_backup_rehearsal_timestamp_seconds"
 )
 
 const (
@@ -125,6 +128,8 @@ type sample struct {
 	// continuous backups have fetched.
 	backups, fetches float64
 	rehearsal        Rehearsal
+	// diskLimits describes the known limits of the member's disks.
+	diskLimits []string
 }
 
 func newSample(at time.Time, families []*dto.MetricFamily) *sample {
@@ -163,6 +168,10 @@ func (s *sample) add(name string, m *dto.Metric) {
 		case "pebbledash.backup.v1.Backup/Create", "etcdserverpb.Maintenance/Snapshot":
 			s.backups += value
 		}
+	case diskLimitMetric:
+		s.addDiskLimit(m, bytesize.Etcd(int64(value))+"/s")
+	case diskOperationsMetric:
+		s.addDiskLimit(m, fmt.Sprintf("%.0f IOPS", value))
 	case changeSetsMetric:
 		s.fetches = value
 	case rehearsalMetric:
@@ -269,6 +278,12 @@ func (s *sample) addFindings(r *Report, ago func(time.Duration) *sample) {
 	}
 }
 
+func (s *sample) addDiskLimit(m *dto.Metric, rate string) {
+	if m.GetGauge().GetValue() > 0 {
+		s.diskLimits = append(s.diskLimits, fmt.Sprintf(" The %s disk takes %s (%s).", Label(m, "disk"), rate, Label(m, "source")))
+	}
+}
+
 // addHeldFindings reports the resource whose writes were held back longest since the older sample.
 func (s *sample) addHeldFindings(r *Report, older *sample) {
 	var resource string
@@ -286,7 +301,7 @@ func (s *sample) addHeldFindings(r *Report, older *sample) {
 		Level: Warn, AdminOnly: true,
 		Summary: fmt.Sprintf("Writes of the resource %q were held back for %.0f seconds in the last 5 minutes.", route.KubectlName(resource), longest),
 		Advice: "They came faster than the cluster can store them, so other resources went first. Slow down their client, " +
-			"or give the members faster disks, links or processors. The member's log names the control plane.",
+			"or give the members faster disks, links or processors. The member's log names the control plane." + strings.Join(s.diskLimits, ""),
 	})
 }
 

@@ -19,6 +19,8 @@ type Config struct {
 	Routes *route.Table
 	// HoldFormat is that of member.Config.
 	HoldFormat bool
+	// HasOwnDevice is set if the logs are on another device than the data directory.
+	HasOwnDevice bool
 	// SyncSeconds receives the duration of each sync.
 	SyncSeconds prometheus.Observer
 }
@@ -98,7 +100,11 @@ func (ls *Logs) Resume() error {
 	} else if err := ls.resumeFiles(); err != nil {
 		return err
 	}
-	ls.writer = group.NewLogWriter(ls.files, ls.env.Clock, ls.cfg.SyncSeconds)
+	ls.files.SetDisk(ls.env.LogDisk)
+	if ls.cfg.HasOwnDevice {
+		ls.files.StoreMarkInBackground()
+	}
+	ls.writer = group.NewLogWriter(ls.files, ls.env.LogDisk, ls.env.Clock, ls.cfg.SyncSeconds)
 	return nil
 }
 

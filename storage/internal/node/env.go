@@ -14,6 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/headroom"
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
@@ -40,6 +41,9 @@ type Env struct {
 	Config
 	// ID is set by [Env.Identify].
 	ID identity.Identity
+	// DataDisk and LogDisk hold the state and the raft log, and may be the same. They are set before any part is built, and
+	// are nil without pacing.
+	DataDisk, LogDisk *headroom.Disk
 
 	// began is the time at which this process started the member.
 	began time.Time

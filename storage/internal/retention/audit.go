@@ -26,8 +26,8 @@ func (kh *History) OpenAuditLog(metrics *auditlog.Metrics) (*auditlog.Log, error
 		return nil, errors.New("member: cannot open this member's audit log, because the history is disabled or has failed")
 	}
 	log, err := auditlog.Open(auditlog.Config{
-		IsFrozen: kh.cfg.Retention.IsFrozen,
-		Dir:      kh.AuditDir(), FS: kh.dir.FS(), Planes: cmp.Or(kh.cfg.Planes, route.NewPlanes(kh.cfg.Retention.Prefix)),
+		IsFrozen: kh.cfg.Retention.IsFrozen, Disk: kh.env.DataDisk,
+		Dir: kh.AuditDir(), FS: kh.dir.FS(), Planes: cmp.Or(kh.cfg.Planes, route.NewPlanes(kh.cfg.Retention.Prefix)),
 		Horizon: h.Horizon, OutboxRetention: min(auditOutboxRetention, h.ShortestRetention()), MaxBytes: h.MaxBytes() / history.AuditShare,
 		Peers: func() (ids []uint64) {
 			for _, other := range kh.cfg.Members() {

@@ -129,6 +129,7 @@ func (kh *History) openStore() {
 	kh.cfg.Retention = &HistoryConfig{Limits: cfg.Limits, Resources: cfg.Resources, Prefix: cfg.Prefix, IsFrozen: cfg.IsFrozen}
 	cfg.IsPaused = kh.cfg.Sightings.IsBehind
 	cfg.Planes = kh.cfg.Planes
+	cfg.Disk = kh.env.DataDisk
 	cfg.Closed = kh.replicas.Line.Closed
 	a, err := history.Open(cfg)
 	if err != nil {

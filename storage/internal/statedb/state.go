@@ -45,7 +45,7 @@ func Open(env *node.Env, dir *datadir.Dir, cfg Config) (*State, error) {
 	defer st.cache.Unref()
 	var err error
 	st.db, err = engine.Open(engine.Config{
-		Dir: dir.StateDir(), FS: dir.FS(),
+		Dir: dir.StateDir(), FS: dir.FS(), Disk: env.DataDisk,
 		Cache: st.cache, MemTableBytes: cfg.MemTableBytes, HoldFiles: true,
 		Logger: env.Logger, Fatal: env.Fail, Stalls: &st.stalls, Clock: env.Clock,
 		OnFlush: st.onFlush,

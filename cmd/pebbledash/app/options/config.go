@@ -13,6 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/controlplanes"
 	"github.com/pebbledash/pebbledash/gateway/migrate"
 	"github.com/pebbledash/pebbledash/gateway/serving"
+	"github.com/pebbledash/pebbledash/storage/headroom"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -118,6 +119,8 @@ type CompletedConfig struct {
 	MaxMutatingRequestsInflight int
 	// NoWritePacing is set by --write-pacing=false.
 	NoWritePacing bool
+	// DiskLimits and WALDiskLimits are those of --data-dir and --wal-dir.
+	DiskLimits, WALDiskLimits headroom.Limits
 	// ResourceMaxInflight limits the concurrent requests for individual resources, in addition to the overall limits.
 	ResourceMaxInflight route.ResourceSettings
 

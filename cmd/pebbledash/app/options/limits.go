@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
+	"github.com/pebbledash/pebbledash/storage/headroom"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -19,6 +20,8 @@ type LimitOptions struct {
 	MaxMutatingRequestsInflight int
 	ResourceMaxInflight         string
 	WritePacing                 bool
+	DiskLimits                  string
+	WALDiskLimits               string
 }
 
 func newLimitOptions() *LimitOptions {
@@ -40,6 +43,10 @@ func (o *LimitOptions) AddFlags(fs *pflag.FlagSet) {
 			"Further writes wait in fair queues.")
 	fs.BoolVar(&o.WritePacing, "write-pacing", o.WritePacing,
 		"Hold back the writes of a resource that overloads the disks, the links or the processors, so that other resources stay quick.")
+	fs.StringVar(&o.DiskLimits, "disk-limits", o.DiskLimits,
+		"What the disk of --data-dir can write, as its provider states it: 125MB/s,3000iops, or one of the two. "+
+			"The member keeps the disk just below that, and finds a limit that is not given. With \"none\" it fills the disk.")
+	fs.StringVar(&o.WALDiskLimits, "wal-disk-limits", o.WALDiskLimits, "Like --disk-limits, for the disk of --wal-dir.")
 	fs.StringVar(&o.ResourceMaxInflight, "resource-max-inflight", o.ResourceMaxInflight,
 		"Additional limits on concurrent requests per resource, as a comma-separated list of resource#n. "+
 			"Example: events#50,widgets.example.com#10.")
@@ -52,7 +59,19 @@ func (o *LimitOptions) Validate() []error {
 	if _, err := o.resources(); err != nil {
 		errs = append(errs, fmt.Errorf("--resource-max-inflight: %w", err))
 	}
-	return errs
+	errs = append(errs, o.checkDiskLimits("disk-limits", o.DiskLimits)...)
+	return append(errs, o.checkDiskLimits("wal-disk-limits", o.WALDiskLimits)...)
+}
+
+func (o *LimitOptions) checkDiskLimits(flag, text string) []error {
+	limits, err := headroom.ParseLimits(text)
+	if err != nil {
+		return []error{fmt.Errorf("--%s: %w", flag, err)}
+	}
+	if !o.WritePacing && limits.BytesPerSecond+limits.OperationsPerSecond > 0 {
+		return []error{fmt.Errorf("--%s needs --write-pacing; remove one of the two flags", flag)}
+	}
+	return nil
 }
 
 func (o *LimitOptions) resources() (route.ResourceSettings, error) {
@@ -65,5 +84,7 @@ func (o *LimitOptions) applyTo(c *CompletedConfig) {
 	c.MaxRequestsInflight = o.MaxRequestsInflight
 	c.MaxMutatingRequestsInflight = o.MaxMutatingRequestsInflight
 	c.NoWritePacing = !o.WritePacing
+	c.DiskLimits, _ = headroom.ParseLimits(o.DiskLimits)
+	c.WALDiskLimits, _ = headroom.ParseLimits(o.WALDiskLimits)
 	c.ResourceMaxInflight, _ = o.resources() // Validate has rejected invalid values.
 }
