@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// PageBytes is what a sync writes besides its data, on average: the rest of its first and its last page.
+	// PageBytes is the average overhead of a sync: the rest of its first and its last page.
 	PageBytes = 4 << 10
 	// OperationBytes is the largest write that cloud disks count as one operation.
 	OperationBytes = 256 << 10

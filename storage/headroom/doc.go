@@ -1,7 +1,7 @@
 // Package headroom keeps a disk just below its limits, so that a small write meets no queue. A disk has two limits, one
 // of bytes and one of operations. Each is given by a flag, or found while the disk is full.
 //
-// A [Disk] hears of all large writers, and gives each its share of an *allowance*, which is nine tenths of a limit:
+// A [Disk] hears of all large writers, and gives each its share of an *allowance*, which is a little less than a limit:
 //
 //   - A heavy resource waits for bytes before its requests are evaluated (group.Pacer).
 //   - The raft log waits briefly if syncs are scarce, so that more entries share one.

@@ -12,6 +12,9 @@ const (
 	probeFactor = 1.25
 	drainFactor = 0.75
 	drainTime   = 400 * time.Millisecond
+	// calmFactor applies to a found limit until the next queue. Random values cost three writes here and two in etcd, so
+	// their writers cannot spare a tenth.
+	calmFactor = 0.96
 	// Tables get at least a share of the allowance, however much the raft log writes. It is lower for those that can wait,
 	// so that a burst has the disk to itself.
 	urgentShare = 1. / 4
@@ -107,10 +110,14 @@ func (l *limit) advance(now time.Time) float64 {
 		l.isReleased = true
 	}
 	factor := holdFactor
-	if l.isProbing(now) {
+	switch held := now.Sub(l.heldAt); {
+	case l.isGiven:
+	case l.isProbing(now):
 		factor = probeFactor
-	} else if now.Sub(l.heldAt) < drainTime {
+	case held < drainTime:
 		factor = drainFactor
+	case held > 2*drainTime && l.queueAt.Sub(l.heldAt) < drainTime:
+		factor = calmFactor
 	}
 	l.all.Refill(now, l.perSecond*factor)
 	l.tables.Refill(now, l.perSecond*factor*urgentShare)

@@ -48,6 +48,7 @@
 //	write.go              writePath: Do, which runs one write and waits for it
 //	writebatch.go         WriteBatch, which submits writes without blocking
 //	held.go               the log line and the metric for writes that a group holds back
+//	disks.go              the devices of the data and of the raft log, and their allowances
 //	debt.go               what the disks must still write, for the pacer of the sequencer
 //	forward.go            sends writes to the sequencer, and holds the answers until the writes are applied here
 //	forward_memory.go     the memory for forwarded writes and their answers

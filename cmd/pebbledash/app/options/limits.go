@@ -44,7 +44,7 @@ func (o *LimitOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.BoolVar(&o.WritePacing, "write-pacing", o.WritePacing,
 		"Hold back the writes of a resource that overloads the disks, the links or the processors, so that other resources stay quick.")
 	fs.StringVar(&o.DiskLimits, "disk-limits", o.DiskLimits,
-		"What the disk of --data-dir can write, as its provider states it: 125MB/s,3000iops, or one of the two. "+
+		"Limits of the disk of --data-dir, as its provider states them: 125MB/s,3000iops, or one of the two. "+
 			"The member keeps the disk just below that, and finds a limit that is not given. With \"none\" it fills the disk.")
 	fs.StringVar(&o.WALDiskLimits, "wal-disk-limits", o.WALDiskLimits, "Like --disk-limits, for the disk of --wal-dir.")
 	fs.StringVar(&o.ResourceMaxInflight, "resource-max-inflight", o.ResourceMaxInflight,
