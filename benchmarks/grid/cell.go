@@ -131,3 +131,10 @@ func (c cell) burstWrites(measure time.Duration) int {
 	}
 	return max(1, int(0.3*measure.Seconds()*min(bandwidth/valueBytes, maxWritesPerSecond)))
 }
+
+// needsAllProcessors reports whether the stores of an isolation cell must take turns. Large batches get past a limit of
+// operations, and real values shrink so much that a disk of 10 MB/s takes thousands.
+func (c cell) needsAllProcessors() bool {
+	isQuick := c.disk.bytesPerSecond == 0 || (c.values.randomBytes == 0 && c.disk.bytesPerSecond >= 10e6)
+	return !c.isLong && (isQuick || c.members > 1)
+}

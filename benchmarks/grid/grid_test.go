@@ -134,7 +134,7 @@ func TestStoresOfLongCellRunTogether(t *testing.T) {
 
 func TestIsolationPlan(t *testing.T) {
 	p := mustPlan(t, "-isolation", "-before=/old", "-args=--b")
-	require.Len(t, p.cells, 10)
+	require.Len(t, p.cells, 11)
 	require.Equal(t, store{name: splitStore, binary: "/etcd", args: []string{}, isSplit: true}, p.stores[1])
 	require.Equal(t, []bool{false, false, true, true}, []bool{p.hasVerdict(0), p.hasVerdict(1), p.hasVerdict(2), p.hasVerdict(3)})
 	names := func(matches func(cell) bool) (all []string) {
@@ -145,7 +145,8 @@ func TestIsolationPlan(t *testing.T) {
 		}
 		return all
 	}
-	require.Equal(t, []string{"follower", "iops-follower"}, names(cell.usesFollower))
+	require.Equal(t, []string{"follower", "iops-follower", "iops-few"}, names(cell.usesFollower))
+	require.Equal(t, []string{"follower", "iops-follower", "iops-few", "iops", "real", "processors"}, names(cell.needsAllProcessors))
 	require.Equal(t, []string{"processors"}, names(cell.measuresProcessors))
 	require.Equal(t, []string{"compactions", "changing"}, names(func(c cell) bool { return c.isolation.duration != isolationMeasure }))
 

@@ -55,6 +55,7 @@ func isolationCells(measure time.Duration) []cell {
 		{isolation: events("events"), disk: slow, values: large, members: 1, writers: 128},
 		{isolation: events("follower"), disk: slow, values: large, members: 3, writers: 128},
 		{isolation: custom("iops-follower"), disk: disk{name: "400iops", iops: 400}, values: medium, members: 3},
+		{isolation: custom("iops-few"), disk: disk{name: "400iops", iops: 400}, values: medium, members: 3, writers: 32},
 		{isolation: events("iops"), disk: disk{name: "500iops", iops: 500}, values: small, members: 1},
 		{isolation: custom("custom"), disk: slow, values: medium, members: 1},
 		{isolation: custom("real"), disk: slow, values: recorded, members: 1},

@@ -150,8 +150,7 @@ func measureCells(ctx context.Context, p *plan, t *table) ([][]comparison, error
 func measureOnce(p *plan, c cell, t *table, measure func(store) (figures, error)) ([]figures, error) {
 	results := make([]figures, len(p.stores))
 	var group errgroup.Group
-	// Where only operations are limited, large batches can still fill the processors.
-	if c.disk.bytesPerSecond == 0 {
+	if c.needsAllProcessors() {
 		group.SetLimit(1)
 	}
 	for i, s := range p.stores {
@@ -248,7 +247,7 @@ func describe(ctx context.Context, p *plan, args []string) (*about.About, error)
 		for _, c := range p.cells {
 			a.Add("cell "+c.String(), "%s", describeIsolation(c, p.writersIn(c)))
 		}
-		a.Add("measured", "from %v into the storm, after a prefill of %d MiB; where bytes are limited, all stores at once", stormOnset, p.prefillMiB)
+		a.Add("measured", "from %v into the storm, after a prefill of %d MiB; the stores at once, unless that would fill the processors", stormOnset, p.prefillMiB)
 	} else {
 		a.Add("measured", "%v of load after a prefill of %d MiB", p.measure, p.prefillMiB)
 	}
