@@ -232,6 +232,11 @@ func TestHeldWrites(t *testing.T) {
 	require.Empty(t, c.findings(t))
 	held.WithLabelValues("example.com/widgets").Add(30)
 	require.Equal(t, `warn [m2] Writes of the resource "widgets.example.com" were held back for 30 seconds in the last 5 minutes.`, c.findings(t))
+	limit := c[1].metrics.NewGaugeVec(prometheus.GaugeOpts{Name: diskLimitMetric}, []string{"disk", "source"})
+	limit.WithLabelValues("data", "measured").Set(125e6)
+	limit.WithLabelValues("wal", "measured").Set(0)
+	c.advance(reportTTL)
+	require.Regexp(t, `control plane\. The data disk takes 125 MB/s \(measured\)\.$`, c[0].Cluster(t.Context()).Findings[0].Advice)
 	c.advance(2 * longWindow)
 	require.Empty(t, c.findings(t))
 }
