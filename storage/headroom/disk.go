@@ -79,6 +79,7 @@ type Disk struct {
 func New(cfg Config) *Disk {
 	d := &Disk{cfg: cfg, turn: make(chan struct{}, 1), finder: finder{processorWait: cfg.ProcessorWait}}
 	d.bytes.minPerSecond = minFoundBytes
+	d.bytes.isTight = true
 	d.operations.minPerSecond = minFoundOperations
 	for l, given := range map[*limit]int64{&d.bytes: cfg.Limits.BytesPerSecond, &d.operations: cfg.Limits.OperationsPerSecond} {
 		l.perSecond = float64(given)

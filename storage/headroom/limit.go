@@ -12,8 +12,8 @@ const (
 	probeFactor = 1.25
 	drainFactor = 0.75
 	drainTime   = 400 * time.Millisecond
-	// calmFactor applies to a found limit until the next queue. Random values cost three writes here and two in etcd, so
-	// their writers cannot spare a tenth.
+	// calmFactor applies to a found limit of bytes until the next queue. Random values cost three writes here and two in
+	// etcd, so their writers cannot spare a tenth.
 	calmFactor = 0.96
 	// Tables get at least a share of the allowance, however much the raft log writes. It is lower for those that can wait,
 	// so that a burst has the disk to itself.
@@ -50,6 +50,8 @@ type limit struct {
 	isGiven bool
 	// minPerSecond is the least limit that is believed.
 	minPerSecond float64
+	// isTight is set if calmFactor applies.
+	isTight bool
 
 	// heldAt and probeAt are the beginning and the end of the last phase of holding.
 	heldAt, probeAt time.Time
@@ -116,7 +118,7 @@ func (l *limit) advance(now time.Time) float64 {
 		factor = probeFactor
 	case held < drainTime:
 		factor = drainFactor
-	case held > 2*drainTime && l.queueAt.Sub(l.heldAt) < drainTime:
+	case l.isTight && held > 2*drainTime && l.queueAt.Sub(l.heldAt) < drainTime:
 		factor = calmFactor
 	}
 	l.all.Refill(now, l.perSecond*factor)
