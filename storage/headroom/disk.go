@@ -14,8 +14,8 @@ const (
 	PageBytes = 4 << 10
 	// OperationBytes is the largest write that cloud disks count as one operation.
 	OperationBytes = 256 << 10
-	// A writer should use up StepTime of an allowance at once, and at least minStepBytes. Smaller steps waste the disk, and
-	// a small write may wait for a whole step.
+	// StepTime is how much of an allowance a writer should use up at once, though at least minStepBytes. Smaller steps waste
+	// the disk, and a small write may wait for a whole step.
 	StepTime     = 10 * time.Millisecond
 	minStepBytes = 32 << 10
 	// Lower limits than these are not believed. A disk that is slow below them has other trouble.

@@ -76,6 +76,14 @@ type limit struct {
 
 func (l *limit) isFound() bool { return l.perSecond > 0 && !l.isGiven }
 
+// source returns the label of the limit's metric.
+func (l *limit) source() string {
+	if l.isGiven {
+		return "flag"
+	}
+	return "measured"
+}
+
 // set takes the rate of a full disk for the limit, and probes it after the pause.
 func (l *limit) set(perSecond float64, now time.Time, pause time.Duration) {
 	if l.isGiven {

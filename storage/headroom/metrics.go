@@ -27,16 +27,12 @@ func (c Collector) Describe(ch chan<- *prometheus.Desc) {
 func (c Collector) Collect(ch chan<- prometheus.Metric) {
 	for _, d := range c {
 		d.mu.Lock()
-		limits := map[*prometheus.Desc]limit{limitBytesDesc: d.bytes, limitOperationsDesc: d.operations}
+		bytes := d.bytes
+		operations := d.operations
 		written := d.written
 		d.mu.Unlock()
-		for desc, l := range limits {
-			source := "measured"
-			if l.isGiven {
-				source = "flag"
-			}
-			ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, l.perSecond, d.cfg.Name, source)
-		}
+		ch <- prometheus.MustNewConstMetric(limitBytesDesc, prometheus.GaugeValue, bytes.perSecond, d.cfg.Name, bytes.source())
+		ch <- prometheus.MustNewConstMetric(limitOperationsDesc, prometheus.GaugeValue, operations.perSecond, d.cfg.Name, operations.source())
 		ch <- prometheus.MustNewConstMetric(writtenBytesDesc, prometheus.CounterValue, written.bytes, d.cfg.Name)
 		ch <- prometheus.MustNewConstMetric(operationsDesc, prometheus.CounterValue, written.operations, d.cfg.Name)
 	}
