@@ -18,7 +18,7 @@ const (
 	minFullTime   = 900 * time.Millisecond
 	minFullWrites = 4
 	minFullShare  = 0.3
-	// The processors are the bottleneck if, on average, maxProcessorShare threads wait for each.
+	// The processors are the bottleneck if the threads that run Go code wait for them all the time.
 	maxProcessorShare = 1
 )
 

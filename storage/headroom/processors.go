@@ -8,8 +8,8 @@ import (
 	"github.com/prometheus/procfs"
 )
 
-// ProcessorWait returns the time that the threads of this process have waited for a processor, divided by the number of
-// processors. It is 0 where the system does not tell.
+// ProcessorWait returns the time that the threads of this process have waited for a processor, divided by GOMAXPROCS.
+// It is 0 where the system does not tell.
 func ProcessorWait() (total time.Duration) {
 	threads, _ := procfs.AllThreads(os.Getpid())
 	for _, thread := range threads {

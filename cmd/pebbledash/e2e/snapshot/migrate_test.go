@@ -114,6 +114,10 @@ func waitForRevision(t *testing.T, c *clientv3.Client, revision int64) {
 	require.NoError(t, err)
 	for at := now.Header.Revision; at < revision; {
 		for r := range c.Watch(ctx, "\x00", clientv3.WithFromKey(), clientv3.WithRev(at+1)) {
+			if r.CompactRevision != 0 { // A migration also replays the source's compaction.
+				at = r.CompactRevision
+				break
+			}
 			require.NoError(t, r.Err())
 			if at = r.Header.Revision; at >= revision {
 				return
