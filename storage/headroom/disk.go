@@ -29,6 +29,10 @@ const (
 	maxSyncDelay = 20 * time.Millisecond
 	// The tables' share is kept free for tablesMemory after a portion has waited.
 	tablesMemory = 200 * time.Millisecond
+	// New limits are dropped if slow syncs outnumber quick ones by maxExcessSlow. The flood leaves fewer behind.
+	maxExcessSlow = 4
+	// They are also dropped if a sync is slow although the writers get only minTrialUse of the bytes.
+	minTrialUse = 0.68
 	// A limit has failed if the disk is full below it within trialTime. It may have been measured too high, so the new rate
 	// gets maxFailures further trials. After that the next limit is taken after a delay, which doubles.
 	maxFailures   = 1
@@ -62,6 +66,8 @@ type Disk struct {
 	foundAt, loggedAt time.Time
 	// numFailures counts the limits in a row that have failed.
 	numFailures int
+	// numExcessSlow is the number of slow syncs since foundAt, less that of quick ones.
+	numExcessSlow int
 	// retryAt ends the delay after a limit has failed, and retryDelay is the length of that delay.
 	retryAt    time.Time
 	retryDelay time.Duration
@@ -179,8 +185,38 @@ func (d *Disk) EndSync(bytes int, began, ended time.Time) {
 	}
 	d.mu.Lock()
 	d.finder.noteSync(ended.Sub(began), ended)
+	d.tryLocked(began, ended)
 	d.mu.Unlock()
 	d.noteWrite(logWork(bytes), began, ended)
+}
+
+// tryLocked drops new limits at once if most syncs stay slow below them. On a disk that charges for each sync, smaller
+// entries gain nothing, and cost the writers much of their rate.
+func (d *Disk) tryLocked(began, ended time.Time) {
+	since := began.Sub(d.foundAt)
+	if since < 0 || since > 2*drainTime || d.isUnneeded || (!d.bytes.isFound() && !d.operations.isFound()) {
+		return
+	}
+	if !d.finder.isSlow(ended.Sub(began)) {
+		d.numExcessSlow--
+		return
+	}
+	d.numExcessSlow++
+	isStarved := !d.operations.isFound() && d.bytes.use < minTrialUse*d.bytes.perSecond
+	if d.numExcessSlow >= maxExcessSlow || isStarved {
+		d.backOffLocked(ended)
+	}
+}
+
+// backOffLocked drops the found limits, and takes no new ones for a while.
+func (d *Disk) backOffLocked(now time.Time) {
+	if now.Sub(d.retryAt) > maxRetryDelay {
+		d.retryDelay = 0
+	}
+	d.retryDelay = min(max(2*d.retryDelay, minRetryDelay), maxRetryDelay)
+	d.retryAt = now.Add(d.retryDelay)
+	d.bytes.set(0, now, 0)
+	d.operations.set(0, now, 0)
 }
 
 // HasLimit reports whether tables wait for an allowance.
@@ -295,12 +331,8 @@ func (d *Disk) noteFullLocked(rate work, now time.Time) bool {
 		d.numFailures = 0
 	}
 	if d.numFailures > maxFailures {
-		if now.Sub(d.retryAt) > maxRetryDelay {
-			d.retryDelay = 0
-		}
-		d.retryDelay = min(max(2*d.retryDelay, minRetryDelay), maxRetryDelay)
-		d.retryAt = now.Add(d.retryDelay)
-		rate = work{}
+		d.backOffLocked(now)
+		return false
 	}
 	// A full disk does not tell which limit it has met, so take both. A wrong one of operations delays small writes, so
 	// probe that first.
@@ -314,5 +346,6 @@ func (d *Disk) noteFullLocked(rate work, now time.Time) bool {
 		return false
 	}
 	d.foundAt = now
+	d.numExcessSlow = 0
 	return true
 }

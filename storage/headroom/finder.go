@@ -65,12 +65,16 @@ func (f *finder) noteSync(took time.Duration, now time.Time) {
 	f.quickest = min(f.quickest, took)
 }
 
+func (f *finder) isSlow(took time.Duration) bool {
+	return took >= minSlowTime+slowFactor*min(f.quickest, f.earlierQuickest)
+}
+
 // noteWrite takes a finished write. If a queue has lasted long enough, it returns the rate of the writes, and whether
 // the disk was full.
 func (f *finder) noteWrite(w work, began, ended time.Time) (hasQueue bool, rate work, isFull bool) {
 	q := &f.queue
 	q.done.add(w)
-	if ended.Sub(began) < minSlowTime+slowFactor*min(f.quickest, f.earlierQuickest) || !ended.After(q.ended) {
+	if !f.isSlow(ended.Sub(began)) || !ended.After(q.ended) {
 		return false, work{}, false
 	}
 	if began.Sub(q.ended) > maxQueueGap {
