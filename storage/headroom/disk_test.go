@@ -205,7 +205,7 @@ func (r *rig) limits() work {
 
 func requireHeadroom(t *testing.T, o outcome, bytesPerSecond float64) {
 	t.Helper()
-	require.Less(t, o.median, 5*time.Millisecond, "%+v", o)
+	require.Less(t, o.median, 15*time.Millisecond, "%+v", o)
 	require.Less(t, o.p95, 25*time.Millisecond, "%+v", o)
 	require.Greater(t, o.bytesPerSecond, 0.75*bytesPerSecond, "%+v", o)
 }
