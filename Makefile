@@ -266,6 +266,8 @@ bench: ## the main figures of docs/performance.md, beside etcd (15 minutes)
 	benchmarks/run.sh all $(BENCH)
 bench-grid: ## disks x values x loads beside etcd; fails if a cell is behind (BENCH=...; as root)
 	exec benchmarks/run.sh grid $(BENCH)
+bench-wide: ## every method, page and command beside etcd, the worst ratio first (BENCH=...)
+	exec benchmarks/run.sh wide $(BENCH)
 bench-%: ## one mode of benchmarks/README.md, such as bench-pods (BENCH=...)
 	benchmarks/run.sh $(*:report=page) $(BENCH)
 overload: build

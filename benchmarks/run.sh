@@ -9,6 +9,7 @@
 #   benchmarks/run.sh quick -loads put1k -shapes 8/64 -turns 5
 #   benchmarks/run.sh all                   the main runs of docs/performance.md; keeps the results
 #   benchmarks/run.sh grid                  disks x values x loads, with a verdict; as root
+#   benchmarks/run.sh wide                  every method, page and command; the worst ratio first
 #   benchmarks/run.sh page                  plots of all saved results, benchmarks/results/index.html
 #   benchmarks/run.sh -help                 all modes and flags
 #
@@ -35,8 +36,8 @@ main() {
 	done
 
 	commit=$(git -C "$root" describe --always --dirty 2>/dev/null || echo unknown)
-	if [[ $mode == grid ]]; then
-		grid
+	if [[ $mode == grid || $mode == wide ]]; then
+		program
 	fi
 	CGO_ENABLED=0 go build -C "$here" -trimpath -o "$root/bin/benchmarks" .
 	case $mode in
@@ -58,15 +59,16 @@ main() {
 	exec "$root/bin/benchmarks" "$mode" "-commit=$commit" "${args[@]}"
 }
 
-# grid starts the program of that name, and does not return. With -bin, only those stores are measured.
-grid() {
-	CGO_ENABLED=0 go build -C "$here" -trimpath -o "$root/bin/grid" ./grid
+# program starts the mode's own program, and does not return. With -bin, only those stores are measured.
+program() {
+	CGO_ENABLED=0 go build -C "$here" -trimpath -o "$root/bin/$mode" "./$mode"
+	[[ $mode != wide ]] || "$here/peers/build.sh" etcd-all >/dev/null
 	if ((!own)); then
 		make -s -C "$root" build >&2
 		etcd=$("$here/peers/build.sh" etcd)
 		args=("-bin=etcd=$etcd" "-bin=pebbledash=$root/bin/pebbledash" "${args[@]}")
 	fi
-	exec "$root/bin/grid" "-commit=$commit" "${args[@]}"
+	exec "$root/bin/$mode" "-commit=$commit" "${args[@]}"
 }
 
 # all runs the main benchmarks of docs/performance.md, and keeps their results. A failure does not stop the others.

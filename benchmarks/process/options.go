@@ -20,6 +20,8 @@ type Options struct {
 	TLS bool
 	// MemoryBytes, if not 0, limits each member's memory, including the files that the kernel caches for it.
 	MemoryBytes int64
+	// HasConsole gives each member a port for operators, with the console. etcd has none.
+	HasConsole bool
 
 	clientTLS *tls.Config
 	// apiServerArgs give kube-apiserver its certificates.

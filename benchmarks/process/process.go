@@ -35,6 +35,8 @@ const startTimeout = 10 * time.Minute
 type Server struct {
 	// Address is the host:port on which the server accepts clients.
 	Address string
+	// OperatorsURL is empty without Options.HasConsole.
+	OperatorsURL string
 	// StartupTime is the time from the start of the process until it answered its first linearizable read.
 	StartupTime time.Duration
 
@@ -51,11 +53,15 @@ type Server struct {
 
 // newServer returns a server that has not started. Its data and its log are in dir.
 func newServer(binary, name, dir string, o Options) (*Server, error) {
-	addrs, err := ports.Free(2)
+	addrs, err := ports.Free(3)
 	if err != nil {
 		return nil, err
 	}
 	s := &Server{Address: addrs[0], options: o, dir: dir}
+	if o.HasConsole {
+		s.OperatorsURL = url(o.TLS, addrs[2])
+		o.Args = slices.Concat(o.Args, []string{"--listen-operators-urls=" + s.OperatorsURL, "--console"})
+	}
 	s.member, err = server.New(server.Config{
 		Binary: binary, Name: name, DataDir: filepath.Join(dir, "data"), LogPath: filepath.Join(dir, "log"),
 		ClientURL: url(o.TLS, addrs[0]), PeerURL: url(o.TLS, addrs[1]), Args: o.Args, BeforeStart: s.prepare,

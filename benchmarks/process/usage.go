@@ -35,11 +35,20 @@ func (u Usage) Since(earlier Usage) Usage {
 	return Usage{u.CPU - earlier.CPU, u.WrittenBytes - earlier.WrittenBytes, u.ReadBytes - earlier.ReadBytes, u.WakeUps - earlier.WakeUps}
 }
 
-// Usage returns the resources that the server has used since its start.
-func (s *Server) Usage() (Usage, error) {
+// CPU returns the CPU time of Usage. It reads no files.
+func (s *Server) CPU() (time.Duration, error) {
 	cpu, err := cpuTime(s.cmd.Process.Pid)
 	if err != nil {
-		return Usage{}, fmt.Errorf("cannot read the CPU time of process %d: %w", s.cmd.Process.Pid, err)
+		return 0, fmt.Errorf("cannot read the CPU time of process %d: %w", s.cmd.Process.Pid, err)
+	}
+	return cpu, nil
+}
+
+// Usage returns the resources that the server has used since its start.
+func (s *Server) Usage() (Usage, error) {
+	cpu, err := s.CPU()
+	if err != nil {
+		return Usage{}, err
 	}
 	io, err := os.ReadFile(s.proc("io"))
 	if err != nil {

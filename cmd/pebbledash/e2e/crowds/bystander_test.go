@@ -83,7 +83,7 @@ func runBystander(ctx context.Context, t task, onReady func()) ([]call, error) {
 	if err := processors.RaisePriority(); err != nil {
 		return nil, err
 	}
-	b := &bystander{task: t, draw: newDraw(t.Seed, exclusions), values: newNoise()}
+	b := &bystander{task: t, draw: t.draw(), values: newNoise()}
 	for _, r := range []*quietResource{
 		{name: "lease", prefix: "/registry/leases/", objects: nodes, valueBytes: leaseBytes, interval: leaseInterval, timeout: leaseTimeout},
 		{name: "Secret", prefix: "/registry/secrets/", objects: 1, valueBytes: b.draw.secretBytes, interval: secretInterval, timeout: secretTimeout},

@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"os"
 	"os/exec"
@@ -23,6 +24,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/pebbledash/pebbledash/benchmarks/rows"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/testing/server/subprocess"
 )
@@ -55,7 +57,12 @@ type task struct {
 	Folder string
 	// StoredFrom holds, for each crowd, the first revision that its watchers have missed.
 	StoredFrom []int64
+	// Store and OperatorsURLs are set if the crowds send rows.
+	Store         rows.Store
+	OperatorsURLs []string
 }
+
+func (t task) draw() *draw { return drawOf(t.Seed, t.Store.Scale > 0) }
 
 func (t task) resultPath() string { return filepath.Join(t.Folder, t.Name+".json") }
 
@@ -187,7 +194,7 @@ func (id *identity) connect(endpoint string) (*grpc.ClientConn, error) {
 		security = credentials.NewTLS(id.tls)
 	}
 	return grpc.NewClient("passthrough:///"+addressOf(endpoint), grpc.WithTransportCredentials(security),
-		grpc.WithContextDialer(id.dial), grpc.WithDefaultCallOptions(grpc.WaitForReady(true)))
+		grpc.WithContextDialer(id.dial), grpc.WithDefaultCallOptions(grpc.WaitForReady(true), grpc.MaxCallRecvMsgSize(math.MaxInt32)))
 }
 
 func addressOf(endpoint string) string {

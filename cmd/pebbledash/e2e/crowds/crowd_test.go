@@ -26,6 +26,8 @@ const (
 const (
 	served = "served"
 	gaveUp = "gave up"
+	// held counts the calls that were answered, and are kept open. They end with a second outcome.
+	held = "held"
 )
 
 // A tally counts the calls of a crowd.
@@ -118,7 +120,7 @@ type crowdsResult struct {
 
 // runCrowds runs the crowds and the compactions until ctx ends. The exit of the process ends the calls.
 func runCrowds(ctx context.Context, t task, onReady func()) (crowdsResult, error) {
-	pop := &population{task: t, draw: newDraw(t.Seed, exclusions), began: make(chan struct{})}
+	pop := &population{task: t, draw: t.draw(), began: make(chan struct{})}
 	running := context.WithoutCancel(ctx)
 	recorders := make([]recorder, len(pop.draw.crowds))
 	for i, c := range pop.draw.crowds {
@@ -126,9 +128,12 @@ func runCrowds(ctx context.Context, t task, onReady func()) (crowdsResult, error
 		if err != nil {
 			return crowdsResult{}, err
 		}
-		if c.kind == writers {
+		switch c.kind {
+		case writers:
 			err = pop.startWriters(running, c, id, &recorders[i])
-		} else {
+		case callers:
+			err = pop.startCallers(running, c, id, &recorders[i], int64(i)*crowdCalls)
+		default:
 			err = pop.startReaders(running, c, id, &recorders[i], t.StoredFrom[i])
 		}
 		if err != nil {

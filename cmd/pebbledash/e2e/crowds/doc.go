@@ -14,6 +14,7 @@
 //
 //	make crowds DRAWS=60 FIRST=1 PARALLEL=2
 //	make crowds SEEDS=7,12
+//	make crowds DRAWS=60 ARGS=-rows
 //	go test ./cmd/pebbledash/e2e/crowds -v -run TestDraws -draws=60 -describe
 //
 // # Files
@@ -30,6 +31,7 @@
 //	crowd_test.go      the crowds' process: compactions, pacing, and the tally of calls
 //	writers_test.go    crowds that write
 //	readers_test.go    crowds that watch, list, or take snapshots
+//	rows_test.go       draws whose crowds send the rows of benchmarks/rows
 //	bystander_test.go  the bystander's process
 //	recovery_test.go   the checks after the crowds have left
 //	verdict_test.go    the assertions, and the evidence

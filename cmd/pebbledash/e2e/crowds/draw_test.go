@@ -6,6 +6,8 @@ import (
 	"math/rand/v2"
 	"slices"
 	"time"
+
+	"github.com/pebbledash/pebbledash/benchmarks/rows"
 )
 
 // An exclusion is a combination that no draw has, because the product cannot hold it. docs/limits.md must state it.
@@ -30,6 +32,8 @@ type draw struct {
 	compactionInterval time.Duration
 	secretBytes        int
 	length             time.Duration
+	// store is the zero value unless the crowds send rows.
+	store rows.Store
 	// leftOut holds the exclusions that have matched earlier attempts with this seed.
 	leftOut []exclusion
 }
@@ -65,6 +69,8 @@ const (
 	watchers  crowdKind = "watchers"
 	listers   crowdKind = "listers"
 	snapshots crowdKind = "readers of snapshots"
+	// callers send a row of the wide benchmark.
+	callers crowdKind = "callers"
 )
 
 // A crowd is a number of clients that all do the same.
@@ -92,6 +98,8 @@ type crowd struct {
 	isStreamed bool
 	isJSON     bool
 	prevKV     bool
+	// row is set for callers.
+	row *rows.Row
 }
 
 type readingPace string
@@ -246,6 +254,7 @@ func (d *draw) drawCrowd(random *rand.Rand, kind crowdKind) crowd {
 		c.valueBytes = 100_000
 		c.storedValues = 300
 		c.drawReading(random)
+	case callers: // newRowsDraw draws them.
 	}
 	if c.isJSON {
 		c.clientsPerConnection = 1

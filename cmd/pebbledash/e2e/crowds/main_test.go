@@ -23,6 +23,7 @@ import (
 var (
 	drawsFlag    = flag.Int("draws", 0, "number of draws, from the seed in PEBBLEDASH_SEED; -parallel of them run at once")
 	seedsFlag    = flag.String("seeds", "", "seeds to run instead, separated by commas")
+	rowsFlag     = flag.Bool("rows", false, "let the crowds send the rows of the wide benchmark; 60 draws have all")
 	describeFlag = flag.Bool("describe", false, "print the draws, and run nothing")
 	imagesFlag   = flag.String("images", "/dev/shm", "directory for the disks' images; it should be in memory")
 	logsFlag     = flag.String("logs", os.TempDir(), "directory in which a failed draw keeps its logs")
@@ -50,7 +51,7 @@ func TestDraws(t *testing.T) {
 	}
 	if *describeFlag {
 		for _, seed := range chosen {
-			fmt.Fprintln(os.Stdout, newDraw(seed, exclusions))
+			fmt.Fprintln(os.Stdout, drawOf(seed, *rowsFlag))
 		}
 		return
 	}
@@ -63,12 +64,12 @@ func TestDraws(t *testing.T) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()
 			require.NoError(t, context.Cause(ctx))
-			tr := &trial{draw: newDraw(seed, exclusions), program: program}
+			tr := &trial{draw: drawOf(seed, *rowsFlag), program: program}
 			findings := tr.run(ctx)
 			report := fmt.Sprintf("%s\n%s", tr.draw, strings.Join(tr.evidence, "\n"))
 			if len(findings) > 0 {
-				t.Fatalf("%s\nFAILED: %s\nlogs: %s\nrepeat: %s=%s make -o build crowds SEEDS=%d",
-					report, strings.Join(findings, "\nFAILED: "), tr.logs, server.BinaryVariable, program, seed)
+				t.Fatalf("%s\nFAILED: %s\nlogs: %s\nrepeat: %s=%s make -o build crowds SEEDS=%d%s",
+					report, strings.Join(findings, "\nFAILED: "), tr.logs, server.BinaryVariable, program, seed, either(*rowsFlag, " ARGS=-rows", ""))
 			}
 			if *keepFlag {
 				report += "\nlogs: " + tr.logs
@@ -78,6 +79,13 @@ func TestDraws(t *testing.T) {
 			t.Log(report)
 		})
 	}
+}
+
+func drawOf(seed uint64, hasRows bool) *draw {
+	if hasRows {
+		return newRowsDraw(seed)
+	}
+	return newDraw(seed, exclusions)
 }
 
 func chosenSeeds(t *testing.T) (chosen []uint64) {

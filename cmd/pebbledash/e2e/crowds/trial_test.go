@@ -16,6 +16,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
+	"github.com/pebbledash/pebbledash/benchmarks/rows"
 	"github.com/pebbledash/pebbledash/pkg/testing/certs"
 	"github.com/pebbledash/pebbledash/pkg/testing/cgroup"
 	"github.com/pebbledash/pebbledash/pkg/testing/loopdisk"
@@ -107,22 +108,32 @@ func (tr *trial) setUp(ctx context.Context) (err error) {
 		return err
 	}
 	tr.onCleanup(tr.throttle.Remove)
-	tr.task = task{Seed: tr.draw.seed, Folder: tr.logs}
+	tr.task = task{Seed: tr.draw.seed, Folder: tr.logs, Store: tr.draw.store}
 	if err := tr.startMembers(ctx, prefix); err != nil {
 		return err
 	}
 	if err := tr.connect(); err != nil {
 		return err
 	}
+	if err := tr.fill(ctx); err != nil {
+		return fmt.Errorf("cannot store the values that the crowds read: %w", err)
+	}
+	return tr.makeFirstMemberLead(ctx)
+}
+
+func (tr *trial) fill(ctx context.Context) error {
+	if tr.draw.store.Scale > 0 {
+		return rows.Fill(ctx, tr.conns[0], &tr.task.Store)
+	}
 	values := newNoise()
 	for _, c := range tr.draw.crowds {
 		first, err := c.store(ctx, pb.NewKVClient(tr.conns[0]), values)
 		if err != nil {
-			return fmt.Errorf("cannot store the values that a crowd reads: %w", err)
+			return err
 		}
 		tr.task.StoredFrom = append(tr.task.StoredFrom, first)
 	}
-	return tr.makeFirstMemberLead(ctx)
+	return nil
 }
 
 // issueCertificates writes the certificates of members and clients, and returns the members' flags for them.
@@ -184,7 +195,7 @@ func (tr *trial) startMembers(ctx context.Context, prefix string) error {
 // newMember returns a member with its disks and its control group. It does not start it.
 func (tr *trial) newMember(index int, prefix string, flags []string) (*member, error) {
 	name := server.MemberName(index)
-	urls, err := server.FreeURLs(3)
+	urls, err := server.FreeURLs(4)
 	if err != nil {
 		return nil, err
 	}
@@ -210,6 +221,11 @@ func (tr *trial) newMember(index int, prefix string, flags []string) (*member, e
 		Binary: script, Name: name, DataDir: filepath.Join(m.disks[0].folder, "data"), LogPath: filepath.Join(tr.logs, name+".log"),
 		ClientURL: scheme + addressOf(urls[0]), PeerURL: scheme + addressOf(urls[1]),
 		Args: append(slices.Clone(flags), "--listen-metrics-urls="+m.pagesURL),
+	}
+	if tr.draw.store.Scale > 0 {
+		url := scheme + addressOf(urls[3])
+		config.Args = append(config.Args, "--listen-operators-urls="+url, "--console")
+		tr.task.OperatorsURLs = append(tr.task.OperatorsURLs, url)
 	}
 	if len(m.disks) > 1 {
 		config.Args = append(config.Args, "--wal-dir="+filepath.Join(m.disks[1].folder, "log"))

@@ -135,7 +135,7 @@ func (tr *trial) judgeBystander(firstExit time.Time) (findings []string) {
 
 var (
 	// overloadOutcome matches the outcomes which show that a crowd's call has reached a member, or waited for one.
-	overloadOutcome = regexp.MustCompile(`^` + served + `$|^` + gaveUp + `$|too many|too large|timed out|DeadlineExceeded|ResourceExhausted|status (429|503)`)
+	overloadOutcome = regexp.MustCompile(`^` + served + `$|^` + held + `$|^` + gaveUp + `$|too many|too large|timed out|DeadlineExceeded|ResourceExhausted|status (429|503)`)
 	// mistakenOutcome matches the outcomes which show that the test has not made the calls that it meant to.
 	mistakenOutcome = regexp.MustCompile(`space exceeded|InvalidArgument|Unimplemented|unknown (method|service)|status 40[0-5]|certificate|too many open files`)
 )

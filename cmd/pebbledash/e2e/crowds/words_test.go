@@ -17,6 +17,9 @@ func (d *draw) String() string {
 	fmt.Fprintf(&text, "%s, ", either(d.compactionInterval > 0, fmt.Sprint("a compaction every ", d.compactionInterval), "no compactions"))
 	fmt.Fprintf(&text, "a Secret of %d KB\n", d.secretBytes/1000)
 	fmt.Fprintf(&text, "  flags: %s\n", cmp.Or(strings.Join(d.flags, " "), "none"))
+	if d.store.Scale > 0 {
+		fmt.Fprintf(&text, "  the rows' store has scale %d\n", d.store.Scale)
+	}
 	for i, m := range d.members {
 		fmt.Fprintf(&text, "  %s%s: %s\n", server.MemberName(i), either(i == 0, " (leader)", ""), m)
 	}
@@ -69,7 +72,16 @@ func (c crowd) String() string {
 		task = fmt.Sprintf("%s %d objects of %s, %s", either(c.isStreamed, "stream", "list"), c.storedValues, values, c.pace)
 	case snapshots:
 		task = string(c.pace)
+	case callers:
+		task = fmt.Sprintf("send %q", c.row.Name)
 	}
 	return fmt.Sprintf("from %v, %d %s at %s (%s, %d on a connection) %s, and try again after %v",
-		c.arrival, c.clients, c.kind, strings.Join(names, "+"), either(c.isJSON, "JSON", "gRPC"), c.clientsPerConnection, task, c.patience)
+		c.arrival, c.clients, c.kind, strings.Join(names, "+"), c.protocol(), c.clientsPerConnection, task, c.patience)
+}
+
+func (c crowd) protocol() string {
+	if c.row != nil && c.row.Page != "" {
+		return "HTTP"
+	}
+	return either(c.isJSON, "JSON", "gRPC")
 }
