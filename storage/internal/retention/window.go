@@ -160,6 +160,21 @@ func (w *window) shrink() {
 // next resets w to collect the next page of versions. It returns false if there are no more pages.
 func (w *window) next() bool {
 	more := w.hasHi
+	covered := w.revisionsCovered()
 	*w = window{head: w.head, changedOnly: w.changedOnly, visible: w.visible, limit: w.limit, lo: w.hi}
+	// The versions of a key arrive newest first, so each page would copy all later ones before it finds its own. If one key
+	// has filled a page, guess where the next page ends.
+	if from := w.lo.rev.Main; covered > 0 && from > w.head.From && covered <= (w.head.To-from)/2 {
+		w.hi = versionPosition{w.lo.key, mvcc.Revision{Main: from + 2*covered}}
+		w.hasHi = true
+	}
 	return more
+}
+
+// revisionsCovered returns the number of revisions that the page covers, if it begins and ends in one key. Otherwise it returns 0.
+func (w *window) revisionsCovered() int64 {
+	if !w.hasHi || len(w.versions) == 0 || !bytes.Equal(w.versions[0].Key, w.hi.key) {
+		return 0
+	}
+	return w.hi.rev.Main - w.versions[0].Rev.Main
 }

@@ -149,3 +149,30 @@ func TestChangedKeysPaging(t *testing.T) {
 	}
 	require.Positive(t, cut, "no window ended between a version and the one that replaced it")
 }
+
+// The pages of a key with many versions copy each version a few times, and not once for each page.
+func TestWindowCopiesLittleOfManyVersions(t *testing.T) {
+	const numVersions = 1000
+	key := []byte("k")
+	w := window{head: VersionsHead{To: 100 * numVersions}, limit: 5000, lo: versionPosition{key: key}}
+	numCopied := 0
+	numShown := int64(0)
+	for more := true; more; more = w.next() {
+		for i := int64(numVersions); i > 0; i-- {
+			v := mvcc.Version{Key: key, Rev: mvcc.Revision{Main: 7 * i}, Value: make([]byte, 1000)}
+			ok, err := w.wants(v.Key, v.Rev)
+			require.NoError(t, err)
+			if ok {
+				numCopied++
+				require.NoError(t, w.add(&v))
+			}
+		}
+		w.shrink()
+		for i := range w.versions {
+			numShown++
+			require.Equal(t, 7*numShown, w.versions[i].Rev.Main)
+		}
+	}
+	require.EqualValues(t, numVersions, numShown)
+	require.Less(t, numCopied, 4*numVersions)
+}
