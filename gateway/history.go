@@ -8,6 +8,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/historysvc"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/searchsvc"
+	"github.com/pebbledash/pebbledash/gateway/internal/turn"
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
@@ -45,6 +46,24 @@ func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsReque
 // call done after the read.
 func (s *Server) AcquireHistorySlot(ctx context.Context) (done func(), err error) {
 	return s.history.AcquireSlot(ctx)
+}
+
+const (
+	// An HTTP request that reads values claims valueClaimBytes, which covers ordinary objects of the largest size. With objects
+	// at the limit of objects.DecodeLimited, it can take up to valueTurnBytes.
+	valueClaimBytes = 32 << 20
+	valueTurnBytes  = 128 << 20
+	maxValueTurns   = 4
+	// maxUnsentValueBytes bounds the answers to such requests that wait for their readers.
+	maxUnsentValueBytes = 32 << 20
+)
+
+// NewValueQueue returns a queue for the HTTP requests that read values. The operators' API and the console must share one.
+func (s *Server) NewValueQueue() *turn.Queue {
+	return turn.NewQueue(turn.Config{
+		Turns:   min(max(s.memory.TotalBytes()/valueTurnBytes, 1), maxValueTurns),
+		Reserve: s.Reserve, ClaimBytes: valueClaimBytes, MaxUnsentBytes: maxUnsentValueBytes, Stopping: s.Stopping,
+	})
 }
 
 // Purger is the part of *member.Member that the Purge service uses.

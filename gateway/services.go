@@ -35,12 +35,12 @@ func (s *Server) registerServices() {
 	s.kv = s.newKVService()
 	s.history = &historysvc.Server{
 		Base: &s.Base, Store: s.store, Authors: s.cfg.Authors, StreamChunkBytes: s.cfg.StreamChunkBytes,
-		Running: make(chan struct{}, historysvc.MaxHistoryReads),
+		Turns: historysvc.NewQueue(&s.Base),
 	}
 	if s.cfg.Mirror != nil {
 		s.history.AwaitSource = s.cfg.Mirror.AwaitSource
 	}
-	s.search = &searchsvc.Server{Base: &s.Base, Planes: s.cfg.Planes, Search: s.cfg.Search}
+	s.search = &searchsvc.Server{Base: &s.Base, Planes: s.cfg.Planes, Search: s.cfg.Search, Turns: searchsvc.NewQueue(&s.Base)}
 	lease := kvsvc.NewLeaseServer(s.kv, s.metrics.keepAliveFailures.receive, s.metrics.keepAliveFailures.send)
 	maintenance := s.newMaintenanceService()
 	migration := s.newMigrationService()

@@ -64,7 +64,7 @@ func Actions(prefix route.Prefix, records []*Record) (all []*Action) {
 		at := fmt.Sprintf("--at=%d", r.Revision-1)
 		a := &Action{Request: r}
 		switch {
-		case !slices.ContainsFunc(r.Changes, func(c objects.Change) bool { return c.Path == "metadata.deletionTimestamp" }):
+		case !slices.ContainsFunc(r.Changes, changesDeletion):
 			continue
 		case r.Key == namespaces+name:
 			a.UndoArgs = []string{"-n", name, at}

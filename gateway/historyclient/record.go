@@ -45,7 +45,30 @@ type Record struct {
 
 	// Millis is Time in milliseconds since 1970, or 0 if it is not known.
 	Millis int64 `json:"-"`
+	// condensed is set by [Record.Condense].
+	condensed *condensed
 }
+
+// condensed is what a Record has told about its changes.
+type condensed struct {
+	summary      string
+	isOnlyStatus bool
+}
+
+// Condense drops the changes that [Actions] does not need, because they keep both decoded objects in memory. The results of
+// the record's methods stay the same.
+func (r *Record) Condense() {
+	r.condensed = &condensed{strings.Clone(r.Summary()), r.OnlyStatus()}
+	isAction := slices.ContainsFunc(r.Changes, changesDeletion)
+	r.Changes = nil
+	if isAction {
+		r.Changes = []objects.Change{{Path: deletionPath}}
+	}
+}
+
+const deletionPath = "metadata.deletionTimestamp"
+
+func changesDeletion(c objects.Change) bool { return c.Path == deletionPath }
 
 // Describer turns a sequence of versions into Records. It compares each version with the previous version of the same
 // key.
@@ -57,6 +80,8 @@ type Describer struct {
 	Excerpt func(value []byte) string
 	// Authors looks up the users who may have made a change. If it is nil, Describe uses Version.Authors.
 	Authors AuthorsFunc
+	// IsLimited makes Describe decode with objects.DecodeLimited, as a member must.
+	IsLimited bool
 	// Object is decoded from the version last passed to Describe. It is nil if that version is a deletion or cannot be
 	// decoded.
 	Object *unstructured.Unstructured
@@ -73,7 +98,7 @@ type Describer struct {
 // Describe returns a [Record] of the change that produced v. It remembers v for the next call.
 func (d *Describer) Describe(v *historypb.Version) *Record {
 	if d.key != string(v.Key) {
-		*d = Describer{Prefix: d.Prefix, Excerpt: d.Excerpt, Authors: d.Authors, key: string(v.Key)}
+		*d = Describer{Prefix: d.Prefix, Excerpt: d.Excerpt, Authors: d.Authors, IsLimited: d.IsLimited, key: string(v.Key)}
 	}
 	d.Before = d.Object
 	r := &Record{Revision: v.Revision, Key: string(v.Key), ChangeType: Changed, Millis: v.Time, Authors: v.Authors}
@@ -93,7 +118,11 @@ func (d *Describer) Describe(v *historypb.Version) *Record {
 		return r
 	}
 	prevKnown := d.lastKnown && !isGap
-	obj, err := objects.Decode(v.Value)
+	decode := objects.Decode
+	if d.IsLimited {
+		decode = objects.DecodeLimited
+	}
+	obj, err := decode(v.Value)
 	d.Object = obj
 	d.lastKnown = err == nil
 	if v.Version == 1 {
@@ -117,6 +146,9 @@ func (d *Describer) Describe(v *historypb.Version) *Record {
 	}
 	return r
 }
+
+// IsComplete reports whether Object is the whole version, and not nil or only its metadata.
+func (d *Describer) IsComplete() bool { return d.lastKnown && d.Object != nil }
 
 // describeRaw returns the note for a value that is not a Kubernetes object.
 func (d *Describer) describeRaw(v *historypb.Version) string {
@@ -148,6 +180,9 @@ func (r *Record) compare(before, after *unstructured.Unstructured, beforeValue, 
 
 // OnlyStatus reports whether a version changed nothing but the status.
 func (r *Record) OnlyStatus() bool {
+	if r.condensed != nil {
+		return r.condensed.isOnlyStatus
+	}
 	return r.ChangeType == Unchanged || (r.Note == "" && len(r.Changes) > 0 && objects.OnlyStatus(r.Changes))
 }
 
@@ -156,6 +191,9 @@ const maxSummaryChanges = 3
 
 // Summary returns a one-line description of the change.
 func (r *Record) Summary() string {
+	if r.condensed != nil {
+		return r.condensed.summary
+	}
 	if r.Note != "" {
 		return r.ChangeType + ": " + r.Note
 	}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
@@ -90,7 +91,7 @@ func fieldValue(fields map[string]any, name string) any {
 }
 
 func (c *comparison) values(path string, before, after any) {
-	if reflect.DeepEqual(before, after) {
+	if isEqual(before, after) {
 		return
 	}
 	switch b := before.(type) {
@@ -105,6 +106,19 @@ func (c *comparison) values(path string, before, after any) {
 		}
 	}
 	c.all = append(c.all, Change{Path: path, Before: before, After: after})
+}
+
+// isEqual is like reflect.DeepEqual, which allocates for each map and list.
+func isEqual(before, after any) bool {
+	switch b := before.(type) {
+	case map[string]any:
+		a, ok := after.(map[string]any)
+		return ok && maps.EqualFunc(b, a, isEqual)
+	case []any:
+		a, ok := after.([]any)
+		return ok && slices.EqualFunc(b, a, isEqual)
+	}
+	return reflect.DeepEqual(before, after)
 }
 
 // idFields lists the fields that can identify a list item, in order of preference.
@@ -127,7 +141,9 @@ func (c *comparison) lists(path string, before, after []any) bool {
 		}
 		added := slices.DeleteFunc(orderAfter, func(name string) bool { return b[name] != nil })
 		for _, name := range append(order, added...) {
-			c.values(path+"["+name+"]", b[name], a[name])
+			if !isEqual(b[name], a[name]) {
+				c.values(path+"["+name+"]", b[name], a[name])
+			}
 		}
 		return true
 	}
@@ -198,7 +214,7 @@ func formatValue(value any) string {
 		}
 		text = string(b)
 	}
-	if r := []rune(text); len(r) > valueLen {
+	if r := []rune(text[:min(len(text), (valueLen+1)*utf8.UTFMax)]); len(r) > valueLen {
 		return string(r[:valueLen]) + "…"
 	}
 	return text

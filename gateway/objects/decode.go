@@ -58,11 +58,16 @@ func (e *EncryptedError) Error() string {
 
 // Decode decodes a stored object. If the error is ErrMetadataOnly, the returned object holds only the metadata.
 func Decode(value []byte) (*unstructured.Unstructured, error) {
-	value, err := Decompress(value)
+	plain, err := Decompress(value)
 	if err != nil {
 		return nil, err
 	}
-	obj := &unstructured.Unstructured{}
+	return decodePlain(plain, maxPathBytes)
+}
+
+// decodePlain decodes a decompressed value, whose field paths must not be longer than pathLimit together.
+func decodePlain(value []byte, pathLimit int64) (obj *unstructured.Unstructured, err error) {
+	obj = &unstructured.Unstructured{}
 	failure := errDamaged
 	switch {
 	case bytes.HasPrefix(value, protobufMagic):
@@ -83,7 +88,7 @@ func Decode(value []byte) (*unstructured.Unstructured, error) {
 		return nil, fmt.Errorf("%w: %w", failure, err)
 	case obj.Object == nil:
 		return nil, ErrNotObject
-	case pathBytes(obj.Object, 0, 0) > maxPathBytes:
+	case pathBytes(obj.Object, 0, 0) > pathLimit:
 		return nil, ErrTooComplex
 	}
 	dropNulls(obj)

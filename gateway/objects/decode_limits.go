@@ -7,6 +7,8 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"k8s.io/apimachinery/pkg/api/resource"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
 )
 
 // These limits bound the time and memory for decoding a malicious value. Real objects stay far below them.
@@ -37,24 +39,39 @@ var (
 	errMalformed = errors.New("malformed protobuf")
 )
 
-// protobufBudget is the number of protobuf messages that are still allowed in the object being checked.
-type protobufBudget int
+// protobufTally measures an encoded object.
+type protobufTally struct {
+	numMessages int
+	// costBytes is the part of the object's [Cost] that its length does not tell.
+	costBytes int
+}
 
 // checkProtobuf returns an error unless it is safe to decode the message into the Go type typ.
 func checkProtobuf(typ reflect.Type, message []byte) error {
-	budget := protobufBudget(maxMessages)
-	return budget.check(typ, message, 0)
+	return new(protobufTally).add(typ, message, 0)
 }
 
-func (b *protobufBudget) check(typ reflect.Type, content []byte, depth int) error {
-	kind := typ.Kind()
-	if kind == reflect.Pointer || kind == reflect.Slice {
-		return b.check(typ.Elem(), content, depth)
+// add counts the content of a length-delimited field. It stops as soon as it is not safe to decode the object.
+func (t *protobufTally) add(typ reflect.Type, content []byte, depth int) error {
+	switch typ.Kind() {
+	case reflect.Pointer, reflect.Slice:
+		return t.add(typ.Elem(), content, depth)
+	case reflect.String:
+		t.costBytes += costOfEscapes(content)
+	case reflect.Int32, reflect.Int64: // Each byte of a packed list may be a number.
+		t.costBytes += fieldBytes * len(content)
+	case reflect.Map:
+		return t.addMessage(typ, content, depth)
+	case reflect.Struct:
+		t.costBytes += mapBytes + structCopies*int(typ.Size())
+		return t.addMessage(typ, content, depth)
+	default:
 	}
-	if kind != reflect.Struct && kind != reflect.Map {
-		return nil
-	}
-	if *b--; *b < 0 || depth > maxDepth {
+	return nil
+}
+
+func (t *protobufTally) addMessage(typ reflect.Type, content []byte, depth int) error {
+	if t.numMessages++; t.numMessages > maxMessages || depth > maxDepth {
 		return ErrTooComplex
 	}
 	for len(content) > 0 {
@@ -64,23 +81,29 @@ func (b *protobufBudget) check(typ reflect.Type, content []byte, depth int) erro
 		}
 		_, field := find(content[:n], number)
 		content = content[n:]
-		var err error
+		t.costBytes += fieldBytes
+		var fieldType reflect.Type
 		switch {
-		case wireType != protowire.BytesType:
 		case typ == reflect.TypeFor[resource.Quantity]():
 			if i := bytes.LastIndexAny(field, "eE"); len(field) > maxQuantityBytes || (i >= 0 && len(field[i+1:]) > maxExponentBytes) {
-				err = ErrTooComplex
+				return ErrTooComplex
 			}
-		case kind == reflect.Map:
-			if number == mapValue {
-				err = b.check(typ.Elem(), field, depth+1)
+		case typ == reflect.TypeFor[metav1.FieldsV1](), typ == reflect.TypeFor[runtime.RawExtension]():
+			t.costBytes += costOfSchemaless(field)
+		case typ.Kind() != reflect.Map:
+			fields := protobufFields(typ)
+			if fieldType = fields[number].Type; fieldType == nil && len(fields) > 0 {
+				t.costBytes += lossBytes
 			}
+		case number == mapValue:
+			fieldType = typ.Elem()
 		default:
-			if f, known := protobufFields(typ)[number]; known {
-				err = b.check(f.Type, field, depth+1)
-			}
+			fieldType = typ.Key()
 		}
-		if err != nil {
+		if fieldType == nil || wireType != protowire.BytesType {
+			continue
+		}
+		if err := t.add(fieldType, field, depth+1); err != nil {
 			return err
 		}
 	}

@@ -50,8 +50,12 @@ func Losses(value []byte) []Loss {
 // REQUIRES: Decode returns an object for both values.
 func MayHideChange(before, after []byte) bool {
 	isLossy := func(value []byte) bool {
-		_, err := Decode(value)
-		return err != nil || len(Losses(value)) > 0
+		plain, _ := unframe(value)
+		if !bytes.HasPrefix(plain, protobufMagic) {
+			return false
+		}
+		_, err := fromProtobuf(plain)
+		return err != nil || len(Losses(plain)) > 0
 	}
 	return !bytes.Equal(before, after) && (isLossy(before) || isLossy(after))
 }

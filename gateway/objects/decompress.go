@@ -63,7 +63,11 @@ func inflate(rest []byte) ([]byte, error) {
 		return nil, errors.New("the length prefix of the compressed value is malformed or too large")
 	}
 	r := flate.NewReader(bytes.NewReader(rest[n:]))
-	plain, err := io.ReadAll(io.LimitReader(r, int64(length)+1))
+	// The length may be false, so allocate no more than the data can hold.
+	const maxRatio = 1032
+	buf := bytes.NewBuffer(make([]byte, 0, min(length, maxRatio*uint64(len(rest)))+bytes.MinRead))
+	_, err := buf.ReadFrom(io.LimitReader(r, int64(length)+1))
+	plain := buf.Bytes()
 	if err == nil && uint64(len(plain)) != length {
 		err = fmt.Errorf("the data does not decompress to the declared length of %d bytes", length)
 	}

@@ -2,7 +2,8 @@ package objects
 
 import (
 	"fmt"
-	"slices"
+	"maps"
+	"math"
 	"strings"
 
 	"github.com/rogpeppe/go-internal/diff"
@@ -15,45 +16,57 @@ import (
 // Diff returns a unified diff of two versions of an object, as YAML. It omits managed fields and hides the data of
 // Secrets. Pass nil for a version that does not exist.
 func Diff(before, after *unstructured.Unstructured, nameBefore, nameAfter string) (string, error) {
-	a, b, err := Lines(before, after, false)
+	a, b, _, err := Texts(before, after, false, math.MaxInt)
 	if err != nil {
 		return "", err
 	}
-	text := diff.Diff(nameBefore, []byte(strings.Join(a, "")), nameAfter, []byte(strings.Join(b, "")))
+	text := diff.Diff(nameBefore, a, nameAfter, b)
 	return strings.TrimPrefix(string(text), "diff "+nameBefore+" "+nameAfter+"\n"), nil
 }
 
-// Lines returns the lines that Diff compares. It hides the data of Secrets unless reveal is set.
-func Lines(before, after *unstructured.Unstructured, reveal bool) (a, b []string, err error) {
+// Texts returns the texts that Diff compares, up to about maxBytes of each. It hides the data of Secrets unless reveal is set.
+func Texts(before, after *unstructured.Unstructured, reveal bool, maxBytes int) (a, b []byte, isTruncated bool, err error) {
 	before = forDiff(before)
 	after = forDiff(after)
 	if !reveal {
 		redactSecretPair(before, after)
 	}
-	if a, err = lines(before); err == nil {
-		b, err = lines(after)
+	var texts [2][]byte
+	for i, obj := range []*unstructured.Unstructured{before, after} {
+		if obj == nil {
+			continue
+		}
+		text, isPartial, err := terminal.TruncatedYAML(obj.Object, maxBytes)
+		if err != nil {
+			return nil, nil, false, fmt.Errorf("cannot write an object as YAML: %w", err)
+		}
+		texts[i] = text
+		isTruncated = isTruncated || isPartial
 	}
-	return a, b, err
+	return texts[0], texts[1], isTruncated, nil
 }
 
+// forDiff returns a copy of obj without the fields that a diff omits. It copies only the maps that it or redactSecretPair changes.
 func forDiff(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	if obj == nil {
 		return nil
 	}
-	obj = obj.DeepCopy()
-	unstructured.RemoveNestedField(obj.Object, "metadata", "managedFields")
+	top := maps.Clone(obj.Object)
+	cloneField(top, "data")
+	cloneField(top, "stringData")
+	metadata := cloneField(top, "metadata")
+	delete(metadata, "managedFields")
 	// Leave out this annotation, because it repeats the whole manifest in one line.
-	unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", corev1.LastAppliedConfigAnnotation)
-	return obj
+	delete(cloneField(metadata, "annotations"), corev1.LastAppliedConfigAnnotation)
+	return &unstructured.Unstructured{Object: top}
 }
 
-func lines(obj *unstructured.Unstructured) ([]string, error) {
-	if obj == nil {
-		return nil, nil
+// cloneField replaces a field by a shallow copy, and returns that. It returns nil if the field is no map.
+func cloneField(parent map[string]any, name string) map[string]any {
+	fields, ok := parent[name].(map[string]any)
+	if ok {
+		fields = maps.Clone(fields)
+		parent[name] = fields
 	}
-	text, err := terminal.YAML(obj.Object)
-	if err != nil {
-		return nil, fmt.Errorf("cannot write an object as YAML: %w", err)
-	}
-	return slices.Collect(strings.Lines(string(text))), nil
+	return fields
 }

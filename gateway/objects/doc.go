@@ -8,6 +8,7 @@
 //	decode.go         decoding of stored values: protobuf, CBOR and JSON; detection of encrypted values
 //	decompress.go     removal of kube-apiserver's compression
 //	decode_limits.go  limits on the time and memory of decoding
+//	decode_cost.go    estimates of the memory of decoding, and the tighter limit of a member
 //	decode_loss.go    detection of fields that decoding drops
 //	protobuf.go       field numbers, and lookup of fields in encoded messages and in Go types
 //	metadata.go       fast decoding of metadata alone

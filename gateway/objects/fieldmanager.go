@@ -52,7 +52,7 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 		if MarksForDeletion(prev, obj) {
 			return nil // A delete request has no field manager.
 		}
-		old = prev.GetManagedFields()
+		old = managedFieldsOf(prev)
 		since = time.Time{}
 	}
 	for _, e := range old {
@@ -62,7 +62,7 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 	}
 	// Drop the managedFields entries that are too old to come from this write. Keep entries without a timestamp,
 	// because a write to the scale subresource records no time.
-	recent := slices.DeleteFunc(obj.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
+	recent := slices.DeleteFunc(managedFieldsOf(obj), func(e metav1.ManagedFieldsEntry) bool {
 		return e.Manager == placeholderManager || (e.Time != nil && e.Time.Time.Before(since))
 	})
 	add := func(wrote func(metav1.ManagedFieldsEntry) bool) {
@@ -90,6 +90,15 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 		return nil
 	}
 	return all
+}
+
+// managedFieldsOf returns an object's managedFields, or nil if they are too many to search.
+func managedFieldsOf(obj *unstructured.Unstructured) []metav1.ManagedFieldsEntry {
+	field, _, _ := unstructured.NestedFieldNoCopy(obj.Object, "metadata", "managedFields")
+	if entries, _ := field.([]any); len(entries) > maxSearchedItems {
+		return nil
+	}
+	return obj.GetManagedFields()
 }
 
 func nodeOf(pod *unstructured.Unstructured) string {

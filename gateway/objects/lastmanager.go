@@ -22,29 +22,37 @@ func lastManager(value []byte) string {
 	if err != nil {
 		return ""
 	}
-	var entries []metav1.ManagedFieldsEntry
+	var newest newestManager
 	switch {
 	case bytes.HasPrefix(value, protobufMagic):
 		return managerOfProtobuf(value[len(protobufMagic):])
 	case bytes.HasPrefix(value, cborMagic):
-		if obj, err := Decode(value); err == nil {
-			entries = obj.GetManagedFields()
+		if obj, err := DecodeLimited(value); err == nil {
+			for _, e := range managedFieldsOf(obj) {
+				newest.add(e.Manager, secondsOf(e.Time))
+			}
 		}
 	case bytes.HasPrefix(value, []byte("{")):
-		var metadata metav1.ObjectMeta
+		var metadata struct {
+			Entries []struct {
+				Manager string       `json:"manager"`
+				Time    *metav1.Time `json:"time"`
+			} `json:"managedFields"`
+		}
 		if _, ok := decodeJSONHead(value, &metadata); ok {
-			entries = metadata.ManagedFields
+			for _, e := range metadata.Entries {
+				newest.add(e.Manager, secondsOf(e.Time))
+			}
 		}
-	}
-	var newest newestManager
-	for _, e := range entries {
-		var seconds int64
-		if e.Time != nil {
-			seconds = e.Time.Unix()
-		}
-		newest.add(e.Manager, seconds)
 	}
 	return newest.name
+}
+
+func secondsOf(t *metav1.Time) int64 {
+	if t == nil {
+		return 0
+	}
+	return t.Unix()
 }
 
 func managerOfProtobuf(unknown []byte) string {

@@ -10,6 +10,13 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
+const (
+	// maxLabels limits the labels that are read from protobuf.
+	maxLabels = 100_000
+	// maxUncheckedBytes is the length up to which no JSON costs more than MaxCostBytes.
+	maxUncheckedBytes = 64 << 10
+)
+
 // Metadata holds the fields of an object that are needed to list it and to match selectors.
 type Metadata struct {
 	Kind   string
@@ -27,7 +34,7 @@ func MetadataOf(plain []byte) (Metadata, bool) {
 	if !bytes.HasPrefix(plain, cborMagic) {
 		return metadataOfJSON(plain)
 	}
-	obj, err := Decode(plain)
+	obj, err := DecodeLimited(plain)
 	if err != nil {
 		return Metadata{}, false
 	}
@@ -43,7 +50,7 @@ func metadataOfProtobuf(unknown []byte) (Metadata, bool) {
 	if _, created := find(metadata, metaCreated); len(created) > 0 {
 		m.Created = time.Unix(number(created, timestampSeconds), 0)
 	}
-	for rest, label := find(metadata, metaLabels); label != nil; rest, label = find(rest, metaLabels) {
+	for rest, label := find(metadata, metaLabels); label != nil && len(m.Labels) < maxLabels; rest, label = find(rest, metaLabels) {
 		_, key := find(label, mapKey)
 		_, value := find(label, mapValue)
 		m.Labels[string(key)] = string(value)
@@ -76,7 +83,7 @@ func decodeJSONHead(text []byte, metadata any) (kind string, ok bool) {
 		case "kind":
 			err = json.UnmarshalDecode(d, &kind)
 		case "metadata":
-			err = json.UnmarshalDecode(d, metadata)
+			err = decodeJSONMetadata(d, len(text), metadata)
 			ok = true
 		default:
 			err = d.SkipValue()
@@ -86,4 +93,16 @@ func decodeJSONHead(text []byte, metadata any) (kind string, ok bool) {
 		}
 	}
 	return kind, ok
+}
+
+// decodeJSONMetadata decodes the next value of a text with the given length. It skips a value that costs too much.
+func decodeJSONMetadata(d *jsontext.Decoder, textBytes int, metadata any) error {
+	if textBytes <= maxUncheckedBytes {
+		return json.UnmarshalDecode(d, metadata)
+	}
+	text, err := d.ReadValue()
+	if err != nil || costOfSchemaless(text) > MaxCostBytes {
+		return err
+	}
+	return json.Unmarshal(text, metadata, jsonv1.DefaultOptionsV1())
 }

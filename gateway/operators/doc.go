@@ -6,7 +6,8 @@
 //
 //	server.go             the server, its configuration, start and stop
 //	routes.go             the paths: resources, discovery, OpenAPI and probes
-//	filters.go            the filters that each request passes; limits on concurrency and time
+//	filters.go            the filters that each request passes
+//	limits.go             the turns that requests wait for, and the limits of their time
 //	access.go             authentication and authorization of direct callers
 //	delegation.go         authentication and authorization through kube-apiserver
 //	recheck.go            the gate, which repeats the access checks during a watch
@@ -51,6 +52,7 @@
 //  2. The server spends at most 1/30 of its time counting the store's contents, however often users ask for
 //     the counts.
 //  3. The API returns stored values only as part of an object's versions. It never caches these values.
+//  4. No number of requests fills the memory. Each runs in a turn, or is one of a limited number of watches (limits.go).
 //
 // A [Server] may be used concurrently. Its Source must outlive it.
 package operators

@@ -1,36 +1,30 @@
 package operators
 
 import (
-	"context"
-	"errors"
 	"log/slog"
 	"net/http"
 	"runtime/debug"
-	"slices"
 	"time"
 
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/util/sets"
-	"k8s.io/apiserver/pkg/authentication/user"
 	"k8s.io/apiserver/pkg/endpoints/filters"
 	"k8s.io/apiserver/pkg/endpoints/filters/impersonation"
 	"k8s.io/apiserver/pkg/endpoints/request"
 	"k8s.io/apiserver/pkg/endpoints/responsewriter"
+
+	"github.com/pebbledash/pebbledash/gateway/internal/turn"
 )
 
 const (
-	// maxRequests bounds the concurrent requests, not counting watches.
-	maxRequests = 100
 	// requestTimeout limits the duration of a request. It must allow enough time to count all keys of a large store.
 	requestTimeout = time.Minute
-	// writeGrace is the extra time for sending a response after the request's deadline.
-	writeGrace = time.Second
 	// minWatchTimeout is the lower bound of the random timeout that a watch gets if the client sets none.
 	minWatchTimeout = 30 * time.Minute
 )
 
 // withFilters returns a handler that checks and limits requests, and then passes them to h.
-func withFilters(h http.Handler, g *gate, codecs runtime.NegotiatedSerializer, log *slog.Logger) http.Handler {
+func withFilters(h http.Handler, g *gate, valueTurns *turn.Queue, codecs runtime.NegotiatedSerializer, log *slog.Logger) http.Handler {
 	// A request passes through these filters in reverse order: the last one listed runs first.
 	h = filters.WithAuthorization(h, g.authorizer, codecs)
 	// This filter makes g refuse "kubectl --as", which would otherwise be ignored.
@@ -38,7 +32,7 @@ func withFilters(h http.Handler, g *gate, codecs runtime.NegotiatedSerializer, l
 	h = filters.WithWarningRecorder(h)
 	// Log panics here, because withLimits runs h in a new goroutine, whose stack withRecovery cannot log.
 	h = withPanicLog(h, log)
-	h = withLimits(h, maxRequests)
+	h = withLimits(h, valueTurns)
 	h = filters.WithAuthentication(h, g.authenticator, filters.Unauthorized(codecs), nil, nil)
 	h = filters.WithRequestDeadline(h, nil, nil, isWatch, codecs, requestTimeout)
 	h = filters.WithCacheControl(h)
@@ -84,10 +78,11 @@ func withRecovery(next http.Handler, log *slog.Logger) http.Handler {
 	})
 }
 
-// trackingWriter records whether a response has started.
+// trackingWriter records whether a response has started, and its length.
 type trackingWriter struct {
 	http.ResponseWriter
 	started bool
+	bytes   int
 }
 
 // WriteHeader implements http.ResponseWriter.
@@ -99,78 +94,9 @@ func (w *trackingWriter) WriteHeader(code int) {
 // Write implements http.ResponseWriter.
 func (w *trackingWriter) Write(p []byte) (int, error) {
 	w.started = true
+	w.bytes += len(p)
 	return w.ResponseWriter.Write(p)
 }
 
 // Unwrap implements responsewriter.UserProvidedDecorator.
 func (w *trackingWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
-
-// timeoutBody is the Status that is sent when a request times out.
-const timeoutBody = `{"kind":"Status","apiVersion":"v1","status":"Failure","reason":"Timeout","code":504,` +
-	`"message":"the request has timed out"}`
-
-// withLimits refuses a request if n others are running. It also sends an error when a request's deadline passes, even
-// if the handler is still busy. Watches are exempt from both limits.
-func withLimits(next http.Handler, n int) http.Handler {
-	seats := make(chan struct{}, n)
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		ctx := r.Context()
-		deadline, ok := ctx.Deadline()
-		if info, _ := request.RequestInfoFrom(ctx); !ok || isWatch(r, info) {
-			next.ServeHTTP(w, r)
-			return
-		}
-		handled := make(chan struct{})
-		select {
-		case seats <- struct{}{}:
-			// Keep the seat until the response is sent and the handler has returned.
-			defer func() {
-				go func() {
-					<-handled
-					<-seats
-				}()
-			}()
-		default:
-			// Serve administrators even without a seat. kube-apiserver probes this API as an administrator, and marks
-			// the APIService unavailable if a probe fails.
-			if userInfo, ok := request.UserFrom(ctx); !ok || !slices.Contains(userInfo.GetGroups(), user.SystemPrivilegedGroup) {
-				w.Header().Set("Retry-After", "1")
-				http.Error(w, "too many requests; try again later", http.StatusTooManyRequests)
-				return
-			}
-		}
-		limitIO(w, r, deadline.Add(writeGrace))
-		handle := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			defer close(handled)
-			next.ServeHTTP(w, r)
-		})
-		// When ctx expires, TimeoutHandler sends timeoutBody. The timeout argument below is longer, and so has no
-		// effect.
-		http.TimeoutHandler(handle, 2*requestTimeout, timeoutBody).ServeHTTP(timeoutWriter{w, r}, r)
-	})
-}
-
-// limitIO sets deadlines on the connection, so that a stalled client cannot keep its seat. Setting a deadline fails for
-// an in-process request, which has no connection, so limitIO ignores errors.
-func limitIO(w http.ResponseWriter, r *http.Request, deadline time.Time) {
-	conn := http.NewResponseController(w)
-	_ = conn.SetWriteDeadline(deadline)
-	if r.ContentLength != 0 {
-		_ = conn.SetReadDeadline(deadline) // net/http reads the rest of the request body before it responds.
-	}
-}
-
-// timeoutWriter changes the 503 of http.TimeoutHandler to 504, which Kubernetes clients expect after a timeout.
-type timeoutWriter struct {
-	http.ResponseWriter
-	request *http.Request
-}
-
-// WriteHeader implements http.ResponseWriter.
-func (w timeoutWriter) WriteHeader(code int) {
-	if code == http.StatusServiceUnavailable && errors.Is(w.request.Context().Err(), context.DeadlineExceeded) {
-		w.Header().Set("Content-Type", runtime.ContentTypeJSON)
-		code = http.StatusGatewayTimeout
-	}
-	w.ResponseWriter.WriteHeader(code)
-}

@@ -23,6 +23,7 @@ import (
 	"k8s.io/apiserver/pkg/authentication/user"
 	"k8s.io/apiserver/pkg/endpoints/request"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/turn"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -37,7 +38,7 @@ func newFilteredHandler(t *testing.T, log *slog.Logger, h http.HandlerFunc) http
 	login := authenticator.RequestFunc(func(r *http.Request) (*authenticator.Response, bool, error) {
 		return &authenticator.Response{User: &caller{DefaultInfo: user.DefaultInfo{Name: "ann", Groups: r.Header["Group"]}}}, true, nil
 	})
-	return withFilters(h, &gate{login, readOnly(nil)}, rt.codecs, log)
+	return withFilters(h, &gate{login, readOnly(nil)}, turn.NewQueue(turn.Config{Turns: 1, MaxUnsentBytes: maxUnsentBytes}), rt.codecs, log)
 }
 
 func send(ctx context.Context, h http.Handler, target string, header http.Header) *httptest.ResponseRecorder {
@@ -72,7 +73,7 @@ func TestRequestLimits(t *testing.T) {
 			require.NoError(t, json.Unmarshal(w.Body.Bytes(), &status))
 			require.True(t, apierrors.IsTimeout(apierrors.FromObject(&status)))
 		}
-		require.Equal(t, http.StatusTooManyRequests, code("", nil), "a handler keeps its seat after the timeout")
+		require.Equal(t, http.StatusGatewayTimeout, code("", nil), "a handler keeps its seat after the timeout")
 		require.Equal(t, http.StatusOK, code("?watch=true", nil))
 		require.Equal(t, http.StatusOK, code("", http.Header{"Group": {user.SystemPrivilegedGroup}}))
 		require.Empty(t, watched, "a watch has timed out")
@@ -81,6 +82,45 @@ func TestRequestLimits(t *testing.T) {
 		require.Equal(t, http.StatusOK, <-watched)
 		synctest.Wait()
 		require.Equal(t, http.StatusOK, code("", nil))
+	})
+}
+
+// A crowd that asks for versions is served in turns, and does not hold up other requests.
+func TestVersionsWaitForTheirTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const versionsPath = "/apis/pebbledash.github.io/v1alpha1/namespaces/shop/objectversions"
+		codes := make(chan int, 3*maxRequests)
+		running := make(chan struct{}, cap(codes))
+		release := make(chan struct{})
+		h := newFilteredHandler(t, slog.Default(), func(_ http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == versionsPath {
+				running <- struct{}{}
+				<-release
+			}
+		})
+		for range cap(codes) {
+			go func() {
+				codes <- send(t.Context(), h, versionsPath, http.Header{"Group": {user.SystemPrivilegedGroup}}).Code
+			}()
+		}
+		synctest.Wait()
+		require.Len(t, running, 1)
+		require.Equal(t, http.StatusOK, send(t.Context(), h, groupsPath, nil).Code)
+		close(release)
+		for range cap(codes) {
+			require.Equal(t, http.StatusOK, <-codes)
+		}
+	})
+}
+
+func TestWatchesAreBounded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newFilteredHandler(t, slog.Default(), func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+		for range maxWatches {
+			go send(t.Context(), h, groupsPath+"?watch=true", nil)
+		}
+		synctest.Wait()
+		require.Equal(t, http.StatusTooManyRequests, send(t.Context(), h, groupsPath+"?watch=true", nil).Code)
 	})
 }
 

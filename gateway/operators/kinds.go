@@ -225,7 +225,7 @@ func topShareName(shares []v1alpha1.Share) string {
 
 func objectVersions(now func() time.Time) kind {
 	return kind{
-		singular: "objectversion", plural: "objectversions", shortNames: []string{"ov"},
+		singular: "objectversion", plural: versionsResource, shortNames: []string{"ov"},
 		newObject: func() runtime.Object { return &v1alpha1.ObjectVersion{} },
 		newList:   func() runtime.Object { return &v1alpha1.ObjectVersionList{} },
 		columns: []metav1.TableColumnDefinition{

@@ -29,7 +29,7 @@ import (
 const (
 	// pageVersions is the maximum number of versions in one page of a list.
 	pageVersions = 500
-	// pageBytes limits the size of the values in one page. A page that reaches the limit ends early.
+	// pageBytes limits the size of the items in one page. A page that reaches the limit ends early.
 	pageBytes = 8 << 20
 	// scanBytes limits how many bytes are read to fill one page. It bounds the work when a label selector matches few
 	// objects.
@@ -69,7 +69,8 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		return nil, slotError(err)
 	}
 	defer done()
-	p := &page{versions: s, query: q, user: user, describer: historyclient.Describer{Authors: historysvc.AuthorsFor(user.direct, s.cfg.Authors)}}
+	p := &page{versions: s, query: q, user: user}
+	p.describer = historyclient.Describer{Authors: historysvc.AuthorsFor(user.direct, s.cfg.Authors), IsLimited: true}
 	p.list.Items = []v1alpha1.ObjectVersion{}
 	r := p.versionsRequest()
 	if q.after != nil {
@@ -222,13 +223,18 @@ func microTime(t time.Time) *metav1.MicroTime {
 // that the key's next version can be compared with v.
 func (p *page) add(v *member.PastVersion, alreadyListed bool) error {
 	p.scanned += len(v.Key) + len(v.Value)
-	item, matchesLabels, err := p.toObjectVersion(v, objectRefOf(p.prefix, v.Key))
-	if err != nil {
-		return err
-	}
-	if !alreadyListed && matchesLabels {
+	record := p.describer.Describe(gateway.VersionOf(v))
+	if !alreadyListed && p.matchesLabels() {
+		item, err := p.toObjectVersion(v, record)
+		if err != nil {
+			return err
+		}
 		p.list.Items = append(p.list.Items, *item)
-		p.bytes += len(v.Value)
+		// A decoded object can be much longer than its value. An item has its name twice.
+		p.bytes += 2*len(v.Key) + len(item.Change) + len(item.Raw)
+		if item.Object != nil {
+			p.bytes += len(item.Object.Raw)
+		}
 	}
 	p.nextToken.Key = v.Key
 	p.nextToken.Revision = v.Rev.Main
@@ -238,15 +244,22 @@ func (p *page) add(v *member.PastVersion, alreadyListed bool) error {
 	return nil
 }
 
-// toObjectVersion converts v to the API's type. matchesLabels is true if v or the previous version matches the label
-// selector.
-func (p *page) toObjectVersion(v *member.PastVersion, ref *objectRef) (item *v1alpha1.ObjectVersion, matchesLabels bool, err error) {
-	record := p.describer.Describe(gateway.VersionOf(v))
+// matchesLabels reports whether the version that was described last, or its previous version, matches the label selector.
+func (p *page) matchesLabels() bool {
+	matches := func(obj *unstructured.Unstructured) bool {
+		return obj != nil && p.selector.Matches(labels.Set(obj.GetLabels()))
+	}
+	return p.selector == nil || p.selector.Empty() || matches(p.describer.Before) || matches(p.describer.Object)
+}
+
+// toObjectVersion converts the version that was described last to the API's type.
+func (p *page) toObjectVersion(v *member.PastVersion, record *historyclient.Record) (*v1alpha1.ObjectVersion, error) {
+	ref := objectRefOf(p.prefix, v.Key)
 	resource := resourceAt(ref.path).String()
 	if resource == allResources.String() {
 		resource = strings.ReplaceAll(ref.path, "/", ".")
 	}
-	item = &v1alpha1.ObjectVersion{
+	item := &v1alpha1.ObjectVersion{
 		Resource: resource, ObjectName: ref.name, Revision: v.Rev.Main, Time: microTime(v.Time),
 		CreateRevision: v.Head.Create, Version: v.Head.Version, Change: record.Summary(),
 	}
@@ -254,22 +267,17 @@ func (p *page) toObjectVersion(v *member.PastVersion, ref *objectRef) (item *v1a
 	item.Name = fmt.Sprintf("%s:%s:%d", resource, ref.name, v.Rev.Main)
 	item.By = record.Managers()
 	item.Authors = v1alpha1.FromProto(record.Authors)
-	matchesLabels = p.selector == nil || p.selector.Empty()
-	for _, obj := range []*unstructured.Unstructured{p.describer.Before, p.describer.Object} {
-		matchesLabels = matchesLabels || (obj != nil && p.selector.Matches(labels.Set(obj.GetLabels())))
-	}
 	if v.Tombstone {
-		return item, matchesLabels, nil
+		return item, nil
 	}
-	obj, err := objects.Decode(v.Value)
-	if err != nil {
+	if !p.describer.IsComplete() {
 		item.Raw = v.Value
-		return item, matchesLabels, nil
+		return item, nil
 	}
 	if len(objects.Losses(v.Value)) > 0 {
 		item.Raw = v.Value
 	}
-	text, err := obj.MarshalJSON()
+	text, err := p.describer.Object.MarshalJSON()
 	item.Object = &runtime.RawExtension{Raw: text}
-	return item, matchesLabels, err
+	return item, err
 }

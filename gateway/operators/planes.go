@@ -132,7 +132,7 @@ func (c *planeChooser) findKubePrefix(ctx context.Context, candidates []route.Pr
 		if err != nil {
 			return "", asStatus(err)
 		}
-		if obj, err := objects.Decode(newest); err == nil && obj.GetUID() == uid {
+		if obj, err := objects.DecodeLimited(newest); err == nil && obj.GetUID() == uid {
 			found = append(found, prefix)
 		}
 	}

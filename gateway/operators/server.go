@@ -17,6 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/gateway/controlplanes"
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
+	"github.com/pebbledash/pebbledash/gateway/internal/turn"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/entrance"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -41,6 +42,8 @@ type Config struct {
 	// AcquireHistorySlot waits for a turn to read the history. The caller must call the returned function when it has
 	// finished reading.
 	AcquireHistorySlot func(context.Context) (done func(), err error)
+	// ValueTurns is the queue of the requests for versions of objects; see gateway.Server.NewValueQueue.
+	ValueTurns *turn.Queue
 	// Authors is a function that finds the Kubernetes users who may have made a change. It may be nil.
 	Authors historyclient.AuthorsFunc
 	// Search is the function that finds current objects. It is implemented by search.Searcher.Find.
@@ -122,7 +125,7 @@ func (s *Server) build(cfg *Config) error {
 	if err != nil {
 		return err
 	}
-	s.api = withRecovery(s.direct.withLogin(withFilters(rt, g, rt.codecs, cfg.Logger)), cfg.Logger)
+	s.api = withRecovery(s.direct.withLogin(withFilters(rt, g, cfg.ValueTurns, rt.codecs, cfg.Logger)), cfg.Logger)
 	return nil
 }
 

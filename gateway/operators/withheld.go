@@ -110,12 +110,12 @@ func (w *withheldScan) finishObject() {
 	if value == nil {
 		return
 	}
-	obj, err := objects.Decode(value)
+	obj, err := objects.DecodeLimited(value)
 	if errors.Is(err, objects.ErrNotObject) || (obj != nil && objects.IsAutoCreated(obj)) {
 		return
 	}
 	if w.changed && w.first != nil && err == nil {
-		if last, err := objects.Decode(w.last); err == nil && reflect.DeepEqual(objects.Manifest(obj), objects.Manifest(last)) {
+		if last, err := objects.DecodeLimited(w.last); err == nil && reflect.DeepEqual(objects.Manifest(obj), objects.Manifest(last)) {
 			return
 		}
 	}

@@ -170,10 +170,11 @@ func open(ctx context.Context, env *Env) (server, error) {
 func (s *memberServer) openOperators() (err error) {
 	env := s.env
 	c := s.env.Config
+	valueTurns := s.gateway.NewValueQueue()
 	s.operators, err = operators.New(operators.Config{
 		Source: s.member, AcquireHistorySlot: s.gateway.AcquireHistorySlot, Caller: s.gateway.Caller, Verify: env.VerifyClient, Routes: c.Routes,
 		Search: s.gateway.Search, Kubeconfig: c.OperatorsKubeconfig, CheckHost: s.gateway.CheckHost, Logger: env.Logger, Clock: env.Clock,
-		Authors: s.audit.authors, Planes: s.planes, PlaneUsage: s.meter.Usage, CheckComplete: s.gateway.CheckComplete,
+		Authors: s.audit.authors, Planes: s.planes, PlaneUsage: s.meter.Usage, CheckComplete: s.gateway.CheckComplete, ValueTurns: valueTurns,
 	})
 	if err != nil {
 		return err
@@ -189,7 +190,7 @@ func (s *memberServer) openOperators() (err error) {
 		Find: s.gateway.Find, Searcher: s.search, Shares: s.operators.Shares, Checkup: s.checkup.Load().Cluster,
 		PlaneResources: s.operators.PlaneResources, Banner: s.mirrorBanner,
 		CheckComplete: s.gateway.CheckComplete, ClientFlags: c.MirrorClientFlags, Kubeconfig: c.MirrorKubeconfig,
-		History: s.gateway.History, Authors: s.audit.authors, Logger: env.Logger, Clock: env.Clock,
+		History: s.gateway.History, ValueTurns: valueTurns, Authors: s.audit.authors, Logger: env.Logger, Clock: env.Clock,
 	})
 	if err != nil {
 		return err

@@ -62,7 +62,7 @@ func decode(v *historypb.Version) *unstructured.Unstructured {
 	if v.Deleted {
 		return nil
 	}
-	obj, err := objects.Decode(v.Value)
+	obj, err := objects.DecodeLimited(v.Value)
 	if err != nil && !errors.Is(err, objects.ErrMetadataOnly) {
 		return nil
 	}

@@ -13,7 +13,7 @@ import (
 // explain finds a field that contains the search word. It returns the field's path with an excerpt, or "" if no field
 // matches.
 func explain(plain, word []byte) string {
-	obj, err := objects.Decode(plain)
+	obj, err := objects.DecodeLimited(plain)
 	if err != nil {
 		return excerpt(string(plain), word)
 	}

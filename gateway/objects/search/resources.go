@@ -147,7 +147,7 @@ func (s *Searcher) customPaths(ctx context.Context, name string, visible Visible
 		if folded = lowerASCII(folded, plain); !bytes.Contains(folded, needle) {
 			return nil
 		}
-		if definition, err := objects.Decode(plain); err == nil {
+		if definition, err := objects.DecodeLimited(plain); err == nil {
 			if custom, ok := objects.CustomResourceOf(definition, name); ok {
 				paths = append(paths, custom.Group+"/"+custom.Plural)
 			}

@@ -58,11 +58,15 @@ type Searcher struct {
 
 // New returns a Searcher. It searches the control plane at the member's --etcd-prefix, unless a request names another.
 func New(source Source, planes *route.Planes, c clock.Clock) *Searcher {
+	return &Searcher{source: source, planes: planes, prefix: planes.Configured(), clock: c, running: make(chan struct{}, Slots())}
+}
+
+// Slots returns the number of searches that run at a time.
+func Slots() int {
 	// Estimate the usable processors. NumCPU is too high under a container's CPU quota. GOMAXPROCS is too high on small
 	// machines, where the server doubles it at startup. So take the lower number.
 	processors := min(runtime.GOMAXPROCS(0), runtime.NumCPU())
-	slots := min(max(1, processors/2), maxSearches)
-	return &Searcher{source: source, planes: planes, prefix: planes.Configured(), clock: c, running: make(chan struct{}, slots)}
+	return min(max(1, processors/2), maxSearches)
 }
 
 // In returns a Searcher for another control plane. It shares the limit on concurrent searches with s.

@@ -16,6 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
@@ -172,7 +173,7 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 // pair is a version and its predecessor, if it has one.
 type pair struct{ before, after *historypb.Version }
 
-func (p *pair) size() int { return len(p.before.GetValue()) + len(p.after.Value) }
+func (p *pair) size() int { return len(p.after.Key) + len(p.before.GetValue()) + len(p.after.Value) }
 
 // pairs is a list of changes. When the list grows too large, its oldest changes are discarded.
 type pairs struct {
@@ -292,6 +293,7 @@ func (c *console) readByKey(ctx context.Context, by gateway.Caller, req *member.
 func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error {
 	all.sortAndTrim()
 	describedBytes := 0
+	costBytes := 0
 	// The page's counts after the last complete revision.
 	rows := 0
 	hidden := int64(0)
@@ -305,7 +307,7 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 			rows = len(p.records)
 			hidden = p.HiddenStatusChanges
 		}
-		if len(p.records) == maxRows || (describedBytes > maxDescribeBytes && rev != newestRev) {
+		if len(p.records) == maxRows || ((describedBytes > maxDescribeBytes || costBytes > maxVersionCostBytes) && rev != newestRev) {
 			if rev != newestRev {
 				p.records = p.records[:rows]
 				p.HiddenStatusChanges = hidden
@@ -317,7 +319,8 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 			return err
 		}
 		describedBytes += change.size()
-		describer := historyclient.Describer{Prefix: c.prefix, Excerpt: shorten}
+		costBytes += objects.Cost(change.before.GetValue()) + objects.Cost(change.after.Value)
+		describer := historyclient.Describer{Prefix: c.prefix, Excerpt: shorten, IsLimited: true}
 		if change.before != nil {
 			describer.Describe(change.before)
 		}
@@ -333,6 +336,7 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 			p.HiddenStatusChanges++
 			continue
 		}
+		record.Condense()
 		p.records = append(p.records, record)
 	}
 	if all.newestDroppedRev != 0 {

@@ -45,7 +45,7 @@ func (c *console) withPrefix(args ...string) []string {
 // namespace that is being deleted, the command also restores the objects in it.
 func (c *console) restoreCommand(key string, revision int64, value []byte) string {
 	if name, ok := strings.CutPrefix(key, c.prefix.Root()+"namespaces/"); ok {
-		if obj, err := objects.Decode(value); err == nil && obj.GetDeletionTimestamp() != nil {
+		if obj, err := objects.DecodeLimited(value); err == nil && obj.GetDeletionTimestamp() != nil {
 			return c.command("apply", "-n", name, atFlag(revision)) // The command finds the start of the deletion.
 		}
 	}

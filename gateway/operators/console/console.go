@@ -1,11 +1,11 @@
 package console
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"embed"
 	"encoding/json"
+	"errors"
 	"html/template"
 	"log/slog"
 	"net/http"
@@ -18,6 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/internal/turn"
 	"github.com/pebbledash/pebbledash/gateway/internal/users"
 	"github.com/pebbledash/pebbledash/gateway/objects/search"
 	"github.com/pebbledash/pebbledash/gateway/operators/checkup"
@@ -70,6 +71,8 @@ type Config struct {
 	// History reads old versions of keys; see gateway.Server.History.
 	History func(ctx context.Context, by gateway.Caller, r *member.VersionsRequest,
 		begin func(*historypb.Head) error, emit func(*historypb.Version) error) error
+	// ValueTurns is the queue of the pages that read values; see gateway.Server.NewValueQueue.
+	ValueTurns *turn.Queue
 	// Authors finds the Kubernetes users who may have made a change. It may be nil.
 	Authors historyclient.AuthorsFunc
 	// Find searches for objects; see gateway.Server.Find.
@@ -97,8 +100,13 @@ type Config struct {
 // New returns the handler for all paths below Path.
 func New(cfg Config) (http.Handler, error) {
 	c := &console{Config: cfg, pages: map[string]*template.Template{}, countSem: make(chan struct{}, 1)}
+	light := turn.NewQueue(turn.Config{Turns: lightTurns, MaxUnsentBytes: maxUnsentLightBytes})
 	mux := http.NewServeMux()
 	for _, r := range routes {
+		turns := cfg.ValueTurns
+		if r.isLight {
+			turns = light
+		}
 		var handler http.Handler
 		switch {
 		case r.fill != nil:
@@ -107,9 +115,9 @@ func New(cfg Config) (http.Handler, error) {
 				return nil, err
 			}
 			c.pages[r.page] = t
-			handler = c.page(r)
+			handler = inTurn(turns, c.page(r))
 		case r.data != nil:
-			handler = c.jsonHandler(r)
+			handler = inTurn(turns, c.jsonHandler(r))
 		default:
 			handler = http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) { http.ServeFileFS(w, req, files, "pages/"+r.path) })
 		}
@@ -127,7 +135,7 @@ func New(cfg Config) (http.Handler, error) {
 func (c *console) parse(page string) (*template.Template, error) {
 	funcs := template.FuncMap{
 		"size": bytesize.Binary[int64], "count": count, "iso": iso, "utc": utc, "age": c.age, "parts": parts, "indented": indented,
-		"resource": route.KubectlName,
+		"resource": route.KubectlName, "pieces": pieces,
 	}
 	return template.New("layout.html").Funcs(funcs).
 		ParseFS(files, "pages/layout.html", "pages/"+page+".html")
@@ -140,12 +148,14 @@ type routeSpec struct {
 	data       func(*console, *http.Request) (any, error)
 	// showsNoKeys is set if the route works on a mirror without a complete copy.
 	showsNoKeys bool
+	// isLight is set if the route decodes no values, and reads no history.
+	isLight bool
 }
 
 var routes = []routeSpec{
-	{path: "", page: "overview", fill: (*console).overview, showsNoKeys: true},
-	{path: "store", page: "store", fill: (*console).storeUsage},
-	{path: "planes", page: "planes", fill: (*console).controlPlanes},
+	{path: "", page: "overview", fill: (*console).overview, showsNoKeys: true, isLight: true},
+	{path: "store", page: "store", fill: (*console).storeUsage, isLight: true},
+	{path: "planes", page: "planes", fill: (*console).controlPlanes, isLight: true},
 	{path: "find", page: "find", fill: (*console).find},
 	{path: "keys", page: "keys", fill: (*console).keys},
 	{path: "object", page: "object", fill: (*console).object},
@@ -153,8 +163,8 @@ var routes = []routeSpec{
 	{path: "diff", page: "diff", fill: (*console).diff},
 	{path: "changed", page: "changed", fill: (*console).changesBetween},
 	{path: "live", page: "live", fill: (*console).live},
-	{path: "live/changes", data: (*console).changes},
-	{path: "state", data: (*console).state, showsNoKeys: true},
+	{path: "live/changes", data: (*console).changes, isLight: true},
+	{path: "state", data: (*console).state, showsNoKeys: true, isLight: true},
 	{path: "console.css"},
 	{path: "console.js"},
 	{path: "icon.svg"},
@@ -280,9 +290,9 @@ func (c *console) whileComplete(spec routeSpec, read func() error) error {
 }
 
 // page returns the handler for one page. The handler passes the data from the route's fill function to its template.
-func (c *console) page(spec routeSpec) http.Handler {
+func (c *console) page(spec routeSpec) func(*answer, *http.Request) {
 	name := spec.page
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	return func(w *answer, r *http.Request) {
 		c := c.forRequest(w, r)
 		templateName := name
 		code := http.StatusOK
@@ -300,25 +310,24 @@ func (c *console) page(spec routeSpec) http.Handler {
 		} else if form, ok := data.(interface{ status() int }); ok {
 			code = form.status()
 		}
-		var out bytes.Buffer
 		v := view{Title: title, Active: name, User: callerOf(r).User(), Member: c.Name, IsCutOff: c.Source.IsCutOff(), Data: data, Banner: c.banner()}
 		if c.isShared {
 			v.Plane = c.prefix
 		}
-		if err := c.pages[templateName].Execute(&out, v); err != nil {
-			c.Logger.Error("cannot render a page of the console", "page", name, "error", err)
-			http.Error(w, "cannot render the page", http.StatusInternalServerError)
-			return
-		}
 		w.Header().Set("Content-Type", "text/html; charset=utf-8")
 		w.WriteHeader(code)
-		_, _ = w.Write(out.Bytes()) // The client may have disconnected.
-	})
+		if err := c.pages[templateName].Execute(w, v); errors.Is(err, errTooLarge) {
+			w.fail(errTooLarge.Error(), http.StatusUnprocessableEntity)
+		} else if err != nil {
+			c.Logger.Error("cannot render a page of the console", "page", name, "error", err)
+			w.fail("cannot render the page", http.StatusInternalServerError)
+		}
+	}
 }
 
 // jsonHandler returns a handler that sends the route's data as JSON.
-func (c *console) jsonHandler(spec routeSpec) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+func (c *console) jsonHandler(spec routeSpec) func(*answer, *http.Request) {
+	return func(w *answer, r *http.Request) {
 		var data any
 		err := c.whileComplete(spec, func() (err error) {
 			data, err = spec.data(c.forRequest(w, r), r)
@@ -331,6 +340,8 @@ func (c *console) jsonHandler(spec routeSpec) http.Handler {
 		w.Header().Set("Content-Type", "application/json")
 		// The browser script uses this header to show or hide the warning that the page's data may be stale.
 		w.Header().Set("Pebbledash-Stale", strconv.FormatBool(c.Source.IsCutOff()))
-		_ = json.NewEncoder(w).Encode(data) // Ignore the error: the client may have disconnected.
-	})
+		if err := json.NewEncoder(w).Encode(data); err != nil {
+			w.fail(err.Error(), http.StatusInternalServerError)
+		}
+	}
 }

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/http"
@@ -13,6 +14,12 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+const (
+	// maxComparedLines limits the lines of a version that are compared. maxDiffRows limits the rows that are shown.
+	maxComparedLines = 200_000
+	maxDiffRows      = 10_000
 )
 
 // Kinds of lines.
@@ -38,8 +45,12 @@ type diffPage struct {
 	// Redacted is set if the page hides secret values. Reveal is set if the user has asked to see them.
 	Redacted, Reveal bool
 	Note             string
-	// Truncated is set if only the start of a long value is compared.
-	Truncated bool
+	// Truncated is set if only the start of a long value is compared. TruncatedYAML is the same for an object.
+	Truncated, TruncatedYAML bool
+	// HasMoreRows is set if Lines has only the start of the difference.
+	HasMoreRows bool
+	// isRestorable is set if the earlier version is an object that decodes completely.
+	isRestorable bool
 	// MayHideChange is set if the versions may differ in fields that this binary does not know.
 	MayHideChange   bool
 	PredatesHistory bool
@@ -86,9 +97,12 @@ func (c *console) diff(r *http.Request) (string, any, error) {
 	p.compare(c.linesOf(&p))
 	if v := p.Before; v != nil {
 		p.PrevFrom, p.PrevTo = revisionsAround(p.Head, v.Revision)
-		if _, err := objects.Decode(v.Value); err == nil {
+		if p.isRestorable {
 			p.RestoreCommand = c.restoreCommand(p.Key, p.PrevTo, v.Value)
-			describer := historyclient.Describer{Prefix: c.prefix}
+		}
+		// Only a change of the deletion timestamp can be an action.
+		if p.isRestorable && (objects.HasDeletionTimestamp(v.Value) || objects.HasDeletionTimestamp(p.After.Value)) {
+			describer := historyclient.Describer{Prefix: c.prefix, IsLimited: true}
 			describer.Describe(v)
 			for _, a := range historyclient.Actions(c.prefix, []*historyclient.Record{describer.Describe(p.After)}) {
 				p.RestoreCommand = c.command("apply", a.UndoArgs...)
@@ -105,7 +119,7 @@ func (c *console) linesOf(p *diffPage) (a, b []string) {
 	p.MayHideChange = before != nil && after != nil && objects.MayHideChange(p.Before.Value, p.After.Value)
 	isSecret := secretBefore || secretAfter
 	p.Redacted = isSecret && !p.Reveal
-	a, b, err := objects.Lines(before, after, p.Reveal)
+	textBefore, textAfter, truncated, err := objects.Texts(before, after, p.Reveal, maxYAMLBytes)
 	if err != nil {
 		p.Note = err.Error()
 		return nil, nil
@@ -114,20 +128,18 @@ func (c *console) linesOf(p *diffPage) (a, b []string) {
 		p.Note = "This is a secret."
 		return nil, nil
 	}
-	if before == nil {
-		a = split(plainBefore)
-	}
-	if after == nil {
-		b = split(plainAfter)
-	}
-	return a, b
+	p.TruncatedYAML = p.TruncatedYAML || truncated
+	return p.split(cmp.Or(plainBefore, string(textBefore))), p.split(cmp.Or(plainAfter, string(textAfter)))
 }
 
-func split(text string) []string {
+// split returns the lines of a text without their newlines, up to maxComparedLines.
+func (p *diffPage) split(text string) []string {
 	if text == "" {
 		return nil
 	}
-	return strings.Split(strings.TrimSuffix(text, "\n"), "\n")
+	lines := strings.SplitN(strings.TrimSuffix(text, "\n"), "\n", min(strings.Count(text, "\n"), maxComparedLines)+1)
+	p.TruncatedYAML = p.TruncatedYAML || len(lines) > maxComparedLines
+	return lines[:min(len(lines), maxComparedLines)]
 }
 
 // contentOf returns a version as an object or as text. For a deletion it returns neither.
@@ -135,12 +147,15 @@ func (c *console) contentOf(p *diffPage, v *historypb.Version) (obj *unstructure
 	if v == nil || v.Deleted {
 		return nil, "", false
 	}
-	obj, err := objects.Decode(v.Value)
-	isSecret = c.isSecretKey(v.Key) || objects.IsSecret(obj)
+	obj, err := objects.DecodeLimited(v.Value)
+	isSecret = c.isSecretKey(v.Key) || mayBeSecret(v.Value, obj, err)
+	p.isRestorable = p.isRestorable || (v == p.Before && err == nil)
 	var enc *objects.EncryptedError
 	switch {
 	case obj != nil && isSecret && !objects.IsSecret(obj):
-		return nil, asYAML(obj.Object), true
+		text, truncated := asYAML(obj.Object)
+		p.TruncatedYAML = p.TruncatedYAML || truncated
+		return nil, text, true
 	case obj != nil:
 		return obj, "", isSecret
 	case errors.As(err, &enc):
@@ -164,12 +179,11 @@ func (p *diffPage) compare(a, b []string) {
 }
 
 // joinLines returns a text in which each of the lines ends with one newline.
-func joinLines(lines []string) (text []byte) {
-	for _, l := range lines {
-		text = append(text, strings.TrimSuffix(l, "\n")...)
-		text = append(text, '\n')
+func joinLines(lines []string) []byte {
+	if len(lines) == 0 {
+		return nil
 	}
-	return text
+	return append([]byte(strings.Join(lines, "\n")), '\n')
 }
 
 // addHunk adds a hunk of a unified diff of a and b. It begins after the first "@@ ".
@@ -181,7 +195,7 @@ func (p *diffPage) addHunk(a, b []string, hunk string) {
 	i = max(0, i-1)
 	j = max(0, j-1)
 	if n := len(p.Lines); n > 0 && p.Lines[n-1].BeforeLine < i {
-		p.Lines = append(p.Lines, line{Kind: gap})
+		p.addRow(line{Kind: gap})
 	}
 	var marks strings.Builder
 	for l := range strings.Lines(body) {
@@ -198,12 +212,20 @@ func (p *diffPage) addHunk(a, b []string, hunk string) {
 	}
 }
 
+func (p *diffPage) addRow(l line) {
+	if len(p.Lines) == maxDiffRows {
+		p.HasMoreRows = true
+		return
+	}
+	p.Lines = append(p.Lines, l)
+}
+
 // addCommon adds n common lines, which begin at a[i] and b[j].
 func (p *diffPage) addCommon(a, b []string, i, j, n int) {
 	for k := range n {
-		p.Lines = append(p.Lines, line{
-			Kind: same, BeforeClass: same, AfterClass: same, Before: strings.TrimSuffix(a[i+k], "\n"), BeforeLine: i + k + 1,
-			After: strings.TrimSuffix(b[j+k], "\n"), AfterLine: j + k + 1,
+		p.addRow(line{
+			Kind: same, BeforeClass: same, AfterClass: same, Before: a[i+k], BeforeLine: i + k + 1,
+			After: b[j+k], AfterLine: j + k + 1,
 		})
 	}
 }
@@ -212,26 +234,26 @@ func (p *diffPage) addCommon(a, b []string, i, j, n int) {
 func (p *diffPage) addDiffering(oldLines, newLines []string, i, j int) {
 	if !p.SideBySide {
 		for n, text := range oldLines {
-			p.Lines = append(p.Lines, line{Kind: removed, Before: strings.TrimSuffix(text, "\n"), BeforeLine: i + n + 1})
+			p.addRow(line{Kind: removed, Before: text, BeforeLine: i + n + 1})
 		}
 		for n, text := range newLines {
-			p.Lines = append(p.Lines, line{Kind: added, After: strings.TrimSuffix(text, "\n"), AfterLine: j + n + 1})
+			p.addRow(line{Kind: added, After: text, AfterLine: j + n + 1})
 		}
 		return
 	}
 	for n := range max(len(oldLines), len(newLines)) {
 		var l line
 		if n < len(oldLines) {
-			l.Before = strings.TrimSuffix(oldLines[n], "\n")
+			l.Before = oldLines[n]
 			l.BeforeLine = i + n + 1
 			l.BeforeClass = removed
 		}
 		if n < len(newLines) {
-			l.After = strings.TrimSuffix(newLines[n], "\n")
+			l.After = newLines[n]
 			l.AfterLine = j + n + 1
 			l.AfterClass = added
 		}
-		p.Lines = append(p.Lines, l)
+		p.addRow(l)
 	}
 }
 

@@ -100,3 +100,15 @@ func TestDiffOfUnknownField(t *testing.T) {
 		}
 	}
 }
+
+func TestLongDiffIsTruncated(t *testing.T) {
+	var p diffPage
+	lines := p.split(strings.Repeat("a\n", maxComparedLines))
+	require.Len(t, lines, maxComparedLines)
+	require.False(t, p.TruncatedYAML)
+	require.Len(t, p.split(strings.Repeat("a\n", maxComparedLines+1)), maxComparedLines)
+	require.True(t, p.TruncatedYAML)
+	p.compare(nil, lines)
+	require.Len(t, p.Lines, maxDiffRows)
+	require.True(t, p.HasMoreRows)
+}

@@ -6,6 +6,7 @@
 // # Files
 //
 //	console.go        Config, routes, authentication, and the handlers that render HTML and JSON
+//	answer.go         the turn in which each answer is built, and its way to the reader
 //	errors.go         errors, their HTTP statuses, and their texts on the error page and in forms
 //	read.go           reads of keys, with permission checks
 //	operators_api.go  lists from the operators' API
@@ -46,4 +47,10 @@
 //
 // A page limits its reads by key count or by time, and shows a note if it stops early. The only exception is
 // counting the objects of each resource, which has no limit and runs in the background.
+//
+// # Memory
+//
+// Every page is built in a turn (answer.go), so no number of requests fills the memory. Pages that read values share their
+// turns with the operators' API. The others have turns of their own, so that the overview works while memory is short.
+// One page is bounded too: it decodes only with objects.DecodeLimited, and limits the bytes and lines that it shows.
 package console

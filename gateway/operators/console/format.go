@@ -51,20 +51,40 @@ func percent(part, total int64) share {
 // count formats a number with spaces between the thousands.
 func count(n int64) string { return strings.ReplaceAll(humanize.Comma(n), ",", "\u202f") }
 
-// maxShownBytes limits how many bytes of a value a page shows. The limit does not apply to Kubernetes objects.
-const maxShownBytes = 64 << 10
+const (
+	// maxShownBytes limits how many bytes of a value a page shows, unless it is a Kubernetes object.
+	maxShownBytes = 64 << 10
+	// maxYAMLBytes limits the text of a Kubernetes object.
+	maxYAMLBytes = 4 << 20
+	// maxKeyBytes limits the total length of the keys that a page lists. It lists at least one.
+	maxKeyBytes = 256 << 10
+)
 
 // shortKey removes kube-apiserver's prefix from key.
 func (c *console) shortKey(key string) string {
 	return cmp.Or(strings.TrimPrefix(key, c.prefix.Root()), key)
 }
 
-func asYAML(v any) string {
-	text, err := terminal.YAML(v)
+func asYAML(v any) (text string, truncated bool) {
+	yaml, truncated, err := terminal.TruncatedYAML(v, maxYAMLBytes)
 	if err != nil {
-		return err.Error()
+		return err.Error(), false
 	}
-	return string(text)
+	return string(yaml), truncated
+}
+
+// pieces splits a long text between its characters, because a template copies what it escapes several times.
+func pieces(text string) (all []string) {
+	const pieceBytes = 16 << 10
+	for len(text) > 0 {
+		n := min(len(text), pieceBytes)
+		for n < len(text) && !utf8.RuneStart(text[n]) {
+			n++
+		}
+		all = append(all, text[:n])
+		text = text[n:]
+	}
+	return all
 }
 
 // textOrHexDump formats the start of a value, up to limit bytes. It returns a hex dump if these bytes are not text.

@@ -154,14 +154,16 @@ type lister struct {
 	// end is the range end, as in a Range request.
 	end []byte
 	all []entry
+	// keyBytes is the total length of the keys in all.
+	keyBytes int
 	// nextAfter is the name of this page's last entry. It is set only if another page follows.
 	nextAfter string
 }
 
 // add appends the given key, or the subfolder that contains it, to the page. It returns false if the page is full.
 func (l *lister) add(key []byte) bool {
-	if len(l.all) == pageLength {
-		l.nextAfter = l.all[pageLength-1].Name
+	if len(l.all) == pageLength || l.keyBytes > maxKeyBytes {
+		l.nextAfter = l.all[len(l.all)-1].Name
 		l.nextKey = nil
 		return false
 	}
@@ -174,6 +176,7 @@ func (l *lister) add(key []byte) bool {
 		e.IsFolder = true
 	}
 	l.all = append(l.all, e)
+	l.keyBytes += len(key)
 	l.nextKey = keyAfter(l.prefix, e.Name)
 	if (len(l.nextKey) == 1 && l.nextKey[0] == 0) || (len(l.end) != 1 && bytes.Compare(l.nextKey, l.end) >= 0) {
 		l.nextKey = nil

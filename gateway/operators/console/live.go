@@ -78,7 +78,7 @@ type changes struct {
 	Next int64 `json:"next"`
 	// Missed is set if the requested revisions are compacted.
 	Missed bool `json:"missed,omitempty"`
-	// Truncated is set if the response reached maxChanges in the middle of a revision. The rest of that revision is
+	// Truncated is set if the response reached its limit in the middle of a revision. The rest of that revision is
 	// skipped.
 	Truncated bool `json:"cut,omitempty"`
 	// OlderFrom and OlderTo are the range of older revisions whose changes did not fit on the newly opened page. Both
@@ -165,18 +165,20 @@ type changeRange struct {
 	hidesHeartbeats bool
 }
 
-// changesIn appends the selected changes to out.Changes. If it stops at maxChanges, it sets out.Next.
+// changesIn appends the selected changes to out.Changes. If it stops at maxChanges or maxKeyBytes, it sets out.Next.
 func (c *console) changesIn(ctx context.Context, s *changeRange, out *changes) error {
+	keyBytes := 0
 	err := c.eachChange(ctx, s.start, s.end, s.from, s.to, func(e *mvccpb.Event) error {
 		if !s.scope.has(c.prefix, e.Kv.Key) || (s.hidesHeartbeats && historyclient.IsHeartbeat(c.prefix.Root(), string(e.Kv.Key))) {
 			return nil
 		}
-		if n := len(out.Changes); n == maxChanges {
+		if n := len(out.Changes); n == maxChanges || keyBytes > maxKeyBytes {
 			last := out.Changes[n-1].Revision
 			out.Truncated = last == e.Kv.ModRevision
 			out.Next = last + 1
 			return errStopScan
 		}
+		keyBytes += len(e.Kv.Key)
 		kind := "changed"
 		switch {
 		case e.Type == mvccpb.Event_DELETE:

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"net/http"
@@ -93,8 +94,8 @@ func folderOf(key string) string { return key[:strings.LastIndexByte(key, '/')+1
 
 // show fills in the page to display the given value. It hides secrets unless the reveal argument is true.
 func (p *objectPage) show(value []byte, reveal bool) {
-	obj, err := objects.Decode(value)
-	p.IsSecret = p.IsSecret || objects.IsSecret(obj)
+	obj, err := objects.DecodeLimited(value)
+	p.IsSecret = p.IsSecret || mayBeSecret(value, obj, err)
 	p.Redacted = p.IsSecret && !reveal
 	var enc *objects.EncryptedError
 	switch {
@@ -109,16 +110,27 @@ func (p *objectPage) show(value []byte, reveal bool) {
 	case obj != nil && (!p.Redacted || objects.IsSecret(obj)):
 		p.Kind = obj.GetKind()
 		if fields, ok, _ := unstructured.NestedFieldNoCopy(obj.Object, "metadata", "managedFields"); ok {
-			p.ManagedFields = asYAML(fields)
+			p.ManagedFields, p.Truncated = asYAML(fields)
 			unstructured.RemoveNestedField(obj.Object, "metadata", "managedFields")
 		}
 		if p.Redacted {
 			objects.RedactSecret(obj)
 		}
-		p.Text = asYAML(obj.Object)
+		text, truncated := asYAML(obj.Object)
+		p.Text = text
+		p.Truncated = p.Truncated || truncated
 	case !p.Redacted:
 		p.Text, p.Truncated = textOrHexDump(value, maxShownBytes)
 	}
+}
+
+// mayBeSecret reports whether a value might be a Secret, given the results of decoding it.
+func mayBeSecret(value []byte, obj *unstructured.Unstructured, err error) bool {
+	if !errors.Is(err, objects.ErrTooComplex) {
+		return objects.IsSecret(obj)
+	}
+	plain, _ := objects.Decompress(value)
+	return bytes.Contains(plain, []byte("Secret"))
 }
 
 func (c *console) isSecretKey(key []byte) bool { return search.IsSecretKey(c.Planes, c.prefix, key) }

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"slices"
 
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 )
@@ -19,35 +20,10 @@ func (c *console) list(r *http.Request, resource string, into any) error {
 	req.RequestURI = req.URL.Path
 	req.Header.Set("Accept", "application/json")
 	req.Header.Del("Accept-Encoding")
-	answer := &responseRecorder{header: http.Header{}, code: http.StatusOK}
-	c.API.ServeHTTP(answer, req)
-	if answer.code != http.StatusOK {
-		return fmt.Errorf("cannot list resources: the API returned HTTP status %d", answer.code)
+	a := &answer{header: http.Header{}, code: http.StatusOK}
+	c.API.ServeHTTP(a, req)
+	if a.code != http.StatusOK {
+		return fmt.Errorf("cannot list resources: the API returned HTTP status %d", a.code)
 	}
-	return json.Unmarshal(answer.body, into)
+	return json.Unmarshal(slices.Concat(a.chunks...), into)
 }
-
-// responseRecorder is an http.ResponseWriter that keeps the response in memory.
-type responseRecorder struct {
-	header http.Header
-	code   int
-	body   []byte
-}
-
-// Header implements http.ResponseWriter.
-func (r *responseRecorder) Header() http.Header { return r.header }
-
-// WriteHeader implements http.ResponseWriter.
-func (r *responseRecorder) WriteHeader(code int) { r.code = code }
-
-// Write implements http.ResponseWriter.
-func (r *responseRecorder) Write(b []byte) (int, error) {
-	r.body = append(r.body, b...)
-	return len(b), nil
-}
-
-// Flush implements http.Flusher, which k8s.io/apiserver requires.
-func (*responseRecorder) Flush() {}
-
-// CloseNotify implements http.CloseNotifier, which k8s.io/apiserver requires.
-func (*responseRecorder) CloseNotify() <-chan bool { return nil }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
@@ -14,6 +15,8 @@ const (
 	// maxVersions limits how many versions of a key one page shows. maxVersionBytes roughly limits their total size.
 	maxVersions     = 100
 	maxVersionBytes = 16 << 20
+	// maxVersionCostBytes limits the sum of their objects.Cost, and so the time that the page holds its turn.
+	maxVersionCostBytes = 3 * objects.MaxCostBytes
 )
 
 // versionRow describes a version for display on a page.
@@ -79,10 +82,10 @@ func (c *console) versions(r *http.Request) (string, any, error) {
 		func(h *historypb.Head) error { p.Head = h; return nil },
 		func(v *historypb.Version) error {
 			last = append(last, v)
-			bytes += len(v.Value)
+			bytes += len(v.Key) + len(v.Value)
 			// Keep one extra version, so that the oldest version on the page can be compared with its predecessor.
 			for len(last) > maxVersions+1 || (bytes > maxVersionBytes && len(last) > 2) {
-				bytes -= len(last[0].Value)
+				bytes -= len(last[0].Key) + len(last[0].Value)
 				last = slices.Delete(last, 0, 1)
 				truncated = true
 			}
@@ -91,7 +94,11 @@ func (c *console) versions(r *http.Request) (string, any, error) {
 	if err != nil {
 		return "", nil, err
 	}
-	describer := historyclient.Describer{Prefix: c.prefix, Excerpt: shorten, Authors: c.authors(r.Context())}
+	if n := numAffordable(last); n < len(last) {
+		last = last[len(last)-n:]
+		truncated = true
+	}
+	describer := historyclient.Describer{Prefix: c.prefix, Excerpt: shorten, Authors: c.authors(r.Context()), IsLimited: true}
 	for i, v := range last {
 		if t := c.rowOf(p.Head, describer.Describe(v)); i > 0 || !truncated {
 			p.Versions = append(p.Versions, t)
@@ -110,6 +117,18 @@ func (c *console) versions(r *http.Request) (string, any, error) {
 	placeOnTimeline(p.Versions)
 	slices.Reverse(p.Versions)
 	return "History of " + c.shortKey(p.Key), p, nil
+}
+
+// numAffordable returns how many of the newest versions fit into maxVersionCostBytes.
+func numAffordable(all []*historypb.Version) (n int) {
+	costBytes := 0
+	for _, v := range slices.Backward(all) {
+		if costBytes += min(objects.Cost(v.Value), objects.MaxCostBytes); costBytes > maxVersionCostBytes {
+			break
+		}
+		n++
+	}
+	return n
 }
 
 // foldStatusChanges turns each run of status-only changes into one row, whose link compares the run's two ends.

@@ -16,20 +16,23 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/service"
+	"github.com/pebbledash/pebbledash/gateway/internal/turn"
 	"github.com/pebbledash/pebbledash/gateway/internal/users"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 const (
-	// MaxHistoryReads limits the concurrent reads of the history, to bound their memory use.
-	MaxHistoryReads = 4
-	// MaxHistoryWait is how long a read may wait while MaxHistoryReads other reads are running.
-	MaxHistoryWait = 15 * time.Second
+	// maxHistoryReads limits the concurrent reads of the history, to bound their memory use.
+	maxHistoryReads = 4
+	// historyBytes is the memory that a read of the history claims.
+	historyBytes = 32 << 20
 )
 
-// historyBytes is the memory that a read of the history claims.
-const historyBytes = 32 << 20
+// NewQueue returns the queue for Server.Turns.
+func NewQueue(base *service.Base) *turn.Queue {
+	return turn.NewQueue(turn.Config{Turns: maxHistoryReads, Reserve: base.Reserve, ClaimBytes: historyBytes, Stopping: base.Stopping})
+}
 
 // Store is the part of gateway.Store that this package uses.
 type Store interface {
@@ -48,8 +51,8 @@ type Server struct {
 	// AwaitSource is migrationsvc.Mirror.AwaitSource, or nil.
 	AwaitSource func(context.Context) (lag time.Duration)
 
-	// Running is a semaphore for the reads of the history. Each read holds one token. Its capacity must be MaxHistoryReads.
-	Running chan struct{}
+	// Turns is the result of [NewQueue].
+	Turns *turn.Queue
 }
 
 type versionsStream = grpc.ServerStreamingServer[historypb.VersionsResponse]
@@ -142,30 +145,14 @@ func (s *Server) AcquireSlot(ctx context.Context) (done func(), err error) {
 	if s.IsSelfCorrupt() {
 		return nil, rpctypes.ErrGRPCCorrupt
 	}
-	timer := s.Clock.NewTimer(MaxHistoryWait)
-	defer timer.Stop()
-	select {
-	case s.Running <- struct{}{}:
-		release, err := s.Reserve(ctx, historyBytes)
-		done = func() {
-			release()
-			<-s.Running
-		}
-		if err == nil && s.IsSelfCorrupt() { // The alarm may have been raised during the wait.
-			err = rpctypes.ErrGRPCCorrupt
-		}
-		if err != nil {
-			done()
-			return nil, err
-		}
-		return done, nil
-	case <-ctx.Done():
-		return nil, rpcerr.ToGRPC(ctx.Err())
-	case <-s.Stopping:
-		return nil, rpctypes.ErrGRPCStopped
-	case <-timer.C():
-		return nil, rpctypes.ErrGRPCRequestTooManyRequests
+	if _, done, err = s.Turns.Take(ctx); err != nil {
+		return nil, rpcerr.ToGRPC(err)
 	}
+	if s.IsSelfCorrupt() { // The alarm may have been raised during the wait.
+		done()
+		return nil, rpctypes.ErrGRPCCorrupt
+	}
+	return done, nil
 }
 
 func toVersions(r *historypb.VersionsRequest) (*member.VersionsRequest, error) {

@@ -3,6 +3,7 @@ package historysvc
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -37,71 +38,52 @@ func (discardingStream) Send(*historypb.VersionsResponse) error { return nil }
 
 func newServer(t *testing.T, store emptyHistory) *Server {
 	t.Helper()
-	return &Server{Base: servicetest.NewBase(t, servicetest.NewStore()), Store: store, Running: make(chan struct{}, MaxHistoryReads)}
+	base := servicetest.NewBase(t, servicetest.NewStore())
+	return &Server{Base: base, Store: store, Turns: NewQueue(base)}
 }
 
-// signalingClock is a manual clock that signals each time AcquireSlot starts its timer.
-type signalingClock struct {
-	*clock.Manual
-	timerStarted chan struct{}
-}
-
-func (p signalingClock) NewTimer(d time.Duration) clock.Timer {
-	timer := p.Manual.NewTimer(d)
-	p.timerStarted <- struct{}{}
-	return timer
-}
-
-// TestHistoryConcurrencyLimit starts more reads of the history than may run at once. An extra read waits for its turn,
-// and is refused after MaxHistoryWait.
+// TestHistoryConcurrencyLimit starts more reads of the history than may run at once. The others wait as long as it takes.
 func TestHistoryConcurrencyLimit(t *testing.T) {
-	manual := signalingClock{clock.NewManual(time.Unix(1, 0)), make(chan struct{}, 1)}
-	running := make(chan struct{})
-	goOn := make(chan struct{})
-	s := newServer(t, func() {
-		running <- struct{}{}
-		<-goOn
+	synctest.Test(t, func(t *testing.T) {
+		const numReads = 300
+		running := make(chan struct{}, numReads)
+		goOn := make(chan struct{})
+		s := newServer(t, func() {
+			running <- struct{}{}
+			<-goOn
+		})
+		ended := make(chan error)
+		for range numReads {
+			go func() { ended <- s.Versions(&historypb.VersionsRequest{Key: []byte("a")}, discardingStream{t: t}) }()
+		}
+		require.NoError(t, clock.Sleep(t.Context(), clock.Real{}, time.Hour)) // The time in a synctest bubble is simulated.
+		require.Len(t, running, maxHistoryReads)
+		close(goOn)
+		for range numReads {
+			require.NoError(t, <-ended)
+		}
 	})
-	s.Clock = manual
-	ended := make(chan error)
-	ask := func() {
-		ended <- s.Versions(&historypb.VersionsRequest{Key: []byte("a")}, discardingStream{t: t})
-	}
-	for range MaxHistoryReads {
-		go ask()
-		<-manual.timerStarted
-		<-running
-	}
-	go ask()
-	<-manual.timerStarted
-	manual.Advance(MaxHistoryWait)
-	require.ErrorIs(t, <-ended, rpctypes.ErrGRPCRequestTooManyRequests)
-	go ask()
-	<-manual.timerStarted
-	close(goOn)
-	<-running
-	for range MaxHistoryReads + 1 {
-		require.NoError(t, <-ended)
-	}
 }
 
 // A read of the history obeys a CORRUPT alarm that was raised while it waited for its turn.
 func TestCorruptAlarmWhileHistoryWaits(t *testing.T) {
-	manual := signalingClock{clock.NewManual(time.Unix(1, 0)), make(chan struct{}, 1)}
-	s := newServer(t, func() { t.Error("the read has reached the store") })
-	s.Clock = manual
-	for range MaxHistoryReads {
-		s.Running <- struct{}{}
-	}
-	ended := make(chan error)
-	go func() {
-		ended <- s.Versions(&historypb.VersionsRequest{Key: []byte("a")}, discardingStream{t: t})
-	}()
-	<-manual.timerStarted
-	servicetest.SetCorruptAlarm(s.Base)
-	<-s.Running
-	require.ErrorIs(t, <-ended, rpctypes.ErrGRPCCorrupt)
-	require.Len(t, s.Running, MaxHistoryReads-1, "the slot was not released")
+	synctest.Test(t, func(t *testing.T) {
+		s := newServer(t, func() { t.Error("the read has reached the store") })
+		var done func()
+		var err error
+		for range maxHistoryReads {
+			done, err = s.AcquireSlot(t.Context())
+			require.NoError(t, err)
+		}
+		ended := make(chan error)
+		go func() { ended <- s.Versions(&historypb.VersionsRequest{Key: []byte("a")}, discardingStream{t: t}) }()
+		synctest.Wait()
+		servicetest.SetCorruptAlarm(s.Base)
+		done()
+		require.ErrorIs(t, <-ended, rpctypes.ErrGRPCCorrupt)
+		_, _, err = s.Turns.Take(t.Context())
+		require.NoError(t, err, "the slot was not released")
+	})
 }
 
 func TestVersionsRequestValidation(t *testing.T) {

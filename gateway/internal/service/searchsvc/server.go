@@ -11,7 +11,9 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/service"
+	"github.com/pebbledash/pebbledash/gateway/internal/turn"
 	"github.com/pebbledash/pebbledash/gateway/internal/users"
+	"github.com/pebbledash/pebbledash/gateway/objects/search"
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -30,6 +32,13 @@ type Server struct {
 	// See gateway.Config for these settings.
 	Planes *route.Planes
 	Search SearchFunc
+	// Turns is the result of [NewQueue].
+	Turns *turn.Queue
+}
+
+// NewQueue returns the queue for Server.Turns.
+func NewQueue(base *service.Base) *turn.Queue {
+	return turn.NewQueue(turn.Config{Turns: search.Slots(), Reserve: base.Reserve, ClaimBytes: searchBytes, Stopping: base.Stopping})
 }
 
 // Find searches the keys that the caller may read.
@@ -73,13 +82,13 @@ func (s *Server) Run(ctx context.Context, r *searchpb.FindRequest, visible func(
 	if s.Search == nil {
 		return nil, rpcerr.Unimplemented("search is not enabled on this server")
 	}
-	if s.IsSelfCorrupt() {
-		return nil, rpctypes.ErrGRPCCorrupt
-	}
-	release, err := s.Reserve(ctx, searchBytes)
+	ctx, done, err := s.Turns.Take(ctx)
 	if err != nil {
 		return nil, err
 	}
-	defer release()
+	defer done()
+	if s.IsSelfCorrupt() {
+		return nil, rpctypes.ErrGRPCCorrupt
+	}
 	return s.Search(ctx, r, visible)
 }

@@ -3,6 +3,7 @@ package searchsvc
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -10,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/service/servicetest"
+	"github.com/pebbledash/pebbledash/gateway/objects/search"
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -21,8 +23,10 @@ func newServer(t *testing.T, onSearch func(r *searchpb.FindRequest, visible func
 	planes := route.NewPlanes("/*")
 	planes.Observe([]byte("/a/pods/shop/web"))
 	planes.Observe([]byte("/b/pods/shop/web"))
+	base := servicetest.NewBase(t, servicetest.NewStore())
 	return &Server{
-		Base:   servicetest.NewBase(t, servicetest.NewStore()),
+		Base:   base,
+		Turns:  NewQueue(base),
 		Planes: planes,
 		Search: func(_ context.Context, r *searchpb.FindRequest, visible func([]byte) (bool, error)) (*searchpb.FindResponse, error) {
 			onSearch(r, visible)
@@ -70,4 +74,31 @@ func TestCorruptMemberRefusesSearch(t *testing.T) {
 	servicetest.SetCorruptAlarm(s.Base)
 	_, err := s.Find(t.Context(), &searchpb.FindRequest{EtcdPrefix: "/a"})
 	require.ErrorIs(t, err, rpctypes.ErrGRPCCorrupt)
+}
+
+func TestWaitingSearchesClaimNoMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const numSearches = 300
+		goOn := make(chan struct{})
+		s := newServer(t, func(*searchpb.FindRequest, func([]byte) (bool, error)) { <-goOn })
+		claims := make(chan struct{}, numSearches)
+		s.Reserve = func(context.Context, int) (func(), error) {
+			claims <- struct{}{}
+			return func() {}, nil
+		}
+		s.Turns = NewQueue(s.Base)
+		ended := make(chan error)
+		for range numSearches {
+			go func() {
+				_, err := s.Find(t.Context(), &searchpb.FindRequest{EtcdPrefix: "/a"})
+				ended <- err
+			}()
+		}
+		synctest.Wait()
+		require.Len(t, claims, search.Slots())
+		close(goOn)
+		for range numSearches {
+			require.NoError(t, <-ended)
+		}
+	})
 }
