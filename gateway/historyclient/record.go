@@ -49,7 +49,7 @@ type Record struct {
 	condensed *condensed
 }
 
-// condensed is what a Record has told about its changes.
+// condensed holds the results of a Record's methods from before its changes were dropped.
 type condensed struct {
 	summary      string
 	isOnlyStatus bool

@@ -102,9 +102,12 @@ func costOfJSON(text []byte) int {
 // costOfCBOR is like costOfJSON. Each item of CBOR begins with three bits for its type, and five for its length (RFC 8949).
 func costOfCBOR(data []byte) (cost int) {
 	const (
-		byteString, textString, fields = 2, 3, 5
-		// These values of the five bits mean that 1, 2, 4 or 8 bytes with the length follow.
-		firstLong, lastLong = 24, 27
+		byteString = 2
+		textString = 3
+		fields     = 5
+		// The values of the five bits from firstLong to lastLong mean that 1, 2, 4 or 8 bytes with the length follow.
+		firstLong = 24
+		lastLong  = 27
 	)
 	for len(data) > 0 {
 		typ := data[0] >> 5

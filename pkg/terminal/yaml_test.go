@@ -15,7 +15,7 @@ import (
 	"go.yaml.in/yaml/v2"
 )
 
-// libraryYAML is what YAML must return.
+// libraryYAML returns the text that YAML must equal.
 func libraryYAML(v any) ([]byte, error) {
 	text, err := json.Marshal(v)
 	if err != nil {
