@@ -87,6 +87,8 @@
 //     for calls that hang on a failed disk. The directory then stays locked until the process ends (closing.go).
 //  5. Open changes no data before it has examined the directory. No raft message reaches a group unless guard.Gate
 //     allows it.
+//  6. After a linearizable call, such as one for records or for a lease, Revision is at least the revision of every write
+//     that was acknowledged before the call. Lease renewals and the member list are exempt.
 //
 // All methods of a Member may be called concurrently. A WriteBatch, a Checkpoint and a DataDir are not safe
 // for concurrent use.

@@ -53,5 +53,12 @@ func (m *Member) LeaseRenewBatch(ctx context.Context, ids []int64) ([]int64, err
 
 // LeaseTimeToLive calls [leasing.Keeper.TimeToLive].
 func (m *Member) LeaseTimeToLive(ctx context.Context, id int64, keys bool) (LeaseInfo, error) {
-	return m.leaseKeeper.TimeToLive(ctx, id, keys)
+	info, err := m.leaseKeeper.TimeToLive(ctx, id, keys)
+	if errors.Is(err, lease.ErrNotFound) && !m.seq.IsLocal() {
+		// An error carries no revision, and the response must not show one at which the lease was still alive.
+		if _, err := m.reads.linearizableRevision(ctx, 0); err != nil {
+			return LeaseInfo{}, err
+		}
+	}
+	return info, err
 }

@@ -152,6 +152,7 @@ func (lk *Keeper) TimeToLive(ctx context.Context, id int64, keys bool) (LeaseInf
 	if n <= 0 || k <= 0 {
 		return LeaseInfo{}, errBadLease
 	}
+	lk.seq.ObserveRevision(reply[n+k:])
 	if keys {
 		if _, err := lk.cfg.ReadIndex(ctx); err != nil {
 			return LeaseInfo{}, err
@@ -196,7 +197,7 @@ func (lk *Keeper) ServeTimeToLive(ctx context.Context, payload []byte) ([]byte, 
 	if err != nil {
 		return nil, peerapi.ToNotSequencerError(err)
 	}
-	return binary.AppendVarint(binary.AppendVarint(nil, granted), remaining), nil
+	return lk.seq.AppendRevision(binary.AppendVarint(binary.AppendVarint(nil, granted), remaining)), nil
 }
 
 // Expire revokes expired leases, and checkpoints the remaining time of long-lived leases.

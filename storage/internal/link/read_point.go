@@ -190,3 +190,17 @@ func (sl *Sequencer) LocalPoint(ctx context.Context, groups mvcc.GroupSet) (revl
 		return revline.Point{}, group.ErrStopped
 	}
 }
+
+// AppendRevision ends the sequencer's reply to a linearizable call with the current revision. The caller's response header
+// must not show a lower one, even if the response has nothing to do with keys.
+func (sl *Sequencer) AppendRevision(reply []byte) []byte {
+	return binary.AppendUvarint(reply, uint64(sl.replicas.Line.Current()))
+}
+
+// ObserveRevision raises this member's current revision to the one that [Sequencer.AppendRevision] has put at the end of a
+// reply. The previous release sends none.
+func (sl *Sequencer) ObserveRevision(end []byte) {
+	if revision, n := binary.Uvarint(end); n > 0 {
+		sl.replicas.Line.ObserveRevision(int64(revision))
+	}
+}

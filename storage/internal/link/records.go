@@ -19,6 +19,7 @@ func (sl *Sequencer) LatestRecords(ctx context.Context, table string) (version i
 	if n <= 0 {
 		return 0, nil, errors.New("member: malformed reply from the leader: cannot decode a table version")
 	}
+	sl.ObserveRevision(reply[n:])
 	if err := sl.records.Wait(ctx, table, int64(minVersion)); err != nil {
 		return int64(minVersion), nil, err
 	}
@@ -31,5 +32,5 @@ func (sl *Sequencer) ServeTableVersion(ctx context.Context, payload []byte) ([]b
 		return nil, err
 	}
 	version, _, err := sl.records.Get(string(payload))
-	return binary.AppendUvarint(nil, uint64(version)), err
+	return sl.AppendRevision(binary.AppendUvarint(nil, uint64(version))), err
 }

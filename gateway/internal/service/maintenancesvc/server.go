@@ -222,6 +222,10 @@ func (s *Server) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmRespon
 		}
 		raise := r.Action == pb.AlarmRequest_ACTIVATE
 		if r.Alarm == pb.AlarmType_NONE {
+			// Nothing changes, but the header must be as recent as that of a change.
+			if _, _, err := s.Store.LinearizableRecords(ctx, alarm.Table); err != nil {
+				return nil, rpcerr.ToGRPC(err)
+			}
 			break
 		}
 		bounded, cancel := context.WithTimeout(ctx, s.RequestTimeout)
