@@ -29,7 +29,12 @@ var ErrTooLargeToForward = errors.New("member: the request is too large to forwa
 
 // forwarded is a write that this member sends to the sequencer.
 type forwarded struct {
-	peer.AsyncCall
+	// call is the latest attempt. Hold pending.mu to replace it, or to read it while it may be under way.
+	call *peer.AsyncCall
+	// firstCall saves an allocation.
+	firstCall peer.AsyncCall
+	// room is the memory for the answer to call.
+	room     answerRoom
 	pending  *pendingAnswers
 	proposal *group.Proposal
 	// revision is the answer's revision. The answer is held back until this member has applied that revision.
@@ -40,27 +45,60 @@ type forwarded struct {
 
 // Abandoned implements group.Executor.
 func (f *forwarded) Abandoned() {
-	f.Cancel()
 	f.pending.abandon(f)
+	f.call.Cancel() // No other attempt replaces the call of an abandoned write.
+}
+
+// prepareRetry prepares another attempt with the given room. It returns false if the caller has stopped waiting.
+func (f *forwarded) prepareRetry(room answerRoom) bool {
+	f.pending.mu.Lock()
+	defer f.pending.mu.Unlock()
+	if !f.abandoned {
+		f.call = &peer.AsyncCall{UserData: f, Flow: f.call.Flow}
+		f.room = room
+	}
+	return !f.abandoned
+}
+
+// sentWrite is what the sequencer learns of a forwarded write.
+type sentWrite struct {
+	op           evaluate.Op
+	tableVersion evaluate.TableVersion
+	// maxAnswerBytes is 0 if the sender sets no limit.
+	maxAnswerBytes int
 }
 
 // appendWrite encodes a write for the sequencer. The encoding is part of the protocol between members.
-func appendWrite(dst []byte, op evaluate.Op, tableVersion evaluate.TableVersion) (method byte, _ []byte) {
-	if tableVersion.Table == "" {
-		return peerapi.MethodDo, codec.AppendOp(dst, op)
+func appendWrite(dst []byte, w sentWrite) (method byte, _ []byte) {
+	switch {
+	case w.maxAnswerBytes > 0:
+		method = peerapi.MethodDoLimited
+		dst = binary.AppendUvarint(dst, uint64(w.maxAnswerBytes))
+	case w.tableVersion.Table != "":
+		method = peerapi.MethodDoChecked
+	default:
+		return peerapi.MethodDo, codec.AppendOp(dst, w.op)
 	}
-	return peerapi.MethodDoChecked, codec.AppendOp(appendTableVersion(dst, tableVersion), op)
+	return method, codec.AppendOp(appendTableVersion(dst, w.tableVersion), w.op)
 }
 
 // decodeWrite reverses appendWrite.
-func decodeWrite(method byte, payload []byte) (op evaluate.Op, tableVersion evaluate.TableVersion, err error) {
-	if method == peerapi.MethodDoChecked {
-		if tableVersion, payload, err = decodeTableVersion(payload); err != nil {
-			return nil, tableVersion, err
+func decodeWrite(method byte, payload []byte) (w sentWrite, err error) {
+	if method == peerapi.MethodDoLimited {
+		limit, n := binary.Uvarint(payload)
+		if n <= 0 || limit == 0 || limit > math.MaxInt32 {
+			return w, errors.New("member: malformed request: cannot decode the limit of an answer")
+		}
+		w.maxAnswerBytes = int(limit)
+		payload = payload[n:]
+	}
+	if method != peerapi.MethodDo {
+		if w.tableVersion, payload, err = decodeTableVersion(payload); err != nil {
+			return w, err
 		}
 	}
-	op, err = codec.DecodeOp(payload)
-	return op, tableVersion, err
+	w.op, err = codec.DecodeOp(payload)
+	return w, err
 }
 
 // forward sends writes to the sequencer. The transport delivers the answers to writePath.onAnswers.
@@ -76,15 +114,19 @@ func (wp *writePath) forward(fs []*forwarded) {
 		// Do not send a write that is already cancelled. The sequencer would not learn of the cancellation, and would
 		// execute the write.
 		err := f.proposal.Context().Err()
-		if err == nil {
-			err = wp.reserveAnswer(f.proposal)
+		if err == nil && f.room.bytes > 0 {
+			err = evaluate.MemoryOf(f.proposal.Context()).Expect(f.room.bytes)
 		}
 		if err == nil {
+			w := sentWrite{op: f.proposal.Op, tableVersion: f.proposal.TableVersion}
+			if f.room.isLimit {
+				w.maxAnswerBytes = f.room.bytes
+			}
 			start := len(buf)
-			f.Method, buf = appendWrite(buf, f.proposal.Op, f.proposal.TableVersion)
-			f.Payload = buf[start:len(buf):len(buf)]
+			f.call.Method, buf = appendWrite(buf, w)
+			f.call.Payload = buf[start:len(buf):len(buf)]
 		}
-		if len(f.Payload) > peer.MaxPayloadBytes {
+		if len(f.call.Payload) > peer.MaxPayloadBytes {
 			err = ErrTooLargeToForward
 		}
 		if err != nil {
@@ -93,11 +135,11 @@ func (wp *writePath) forward(fs []*forwarded) {
 			continue
 		}
 		wp.env.Trace(f.proposal.Context()).Mark(tracing.Forwarded)
-		calls = append(calls, &f.AsyncCall)
+		calls = append(calls, f.call)
 	}
 	wp.network.Peers().CallAsync(wp.seq.Remote(), calls) // If no sequencer is known, the calls fail with peer.ErrNotSent.
-	for _, f := range fs {
-		f.Payload = nil // No claim counts this copy, so it must not wait for the answer.
+	for _, c := range calls {
+		c.Payload = nil // No claim counts this copy, so it must not wait for the answer.
 	}
 }
 
@@ -113,9 +155,10 @@ func (wp *writePath) onAnswers(calls []*peer.AsyncCall) {
 }
 
 // handleAnswers delivers failures immediately. It holds back each successful answer until this member has applied the
-// answer's revision.
+// answer's revision. It sends a write again if its answer needs more room.
 func (wp *writePath) handleAnswers(calls []*peer.AsyncCall) {
 	var failed []*group.Proposal
+	var retries []*forwarded
 	done := make([]*forwarded, 0, len(calls))
 	var newest int64
 	for _, c := range calls {
@@ -131,6 +174,12 @@ func (wp *writePath) handleAnswers(calls []*peer.AsyncCall) {
 			err = group.ErrStopped
 		default:
 			err = peerapi.FromRemote(err)
+			if room, ok := wp.nextRoom(f.proposal.Op, f.room, err); ok {
+				if f.prepareRetry(room) {
+					retries = append(retries, f)
+				}
+				continue
+			}
 		}
 		f.proposal.Answer(res, err)
 		if err != nil {
@@ -142,6 +191,9 @@ func (wp *writePath) handleAnswers(calls []*peer.AsyncCall) {
 		done = append(done, f)
 	}
 	group.Finish(failed...)
+	if len(retries) > 0 {
+		go wp.forward(retries) // Encoding a large write would delay the other answers.
+	}
 	if len(done) > 0 {
 		wp.replicas.Line.ObserveRevision(newest)
 		wp.pending.add(done)

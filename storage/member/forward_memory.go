@@ -1,10 +1,12 @@
 package member
 
 import (
+	"cmp"
 	"context"
+	"errors"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
-	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 )
 
 // A MemoryClaim is the context of a forwarded write. It carries the write's evaluate.Memory.
@@ -30,15 +32,15 @@ func (unlimitedClaim) AwaitMissing(context.Context) error { return nil }
 func (unlimitedClaim) Close()                             {}
 
 // claimFor returns the context in which a forwarded write of the given size runs, or false if there is no memory for it.
-func (wp *writePath) claimFor(ctx context.Context, op evaluate.Op, bytes int) (MemoryClaim, bool) {
-	ctx = evaluate.WithMaxAnswer(ctx, wp.maxAnswerBytes)
+func (wp *writePath) claimFor(ctx context.Context, w sentWrite, bytes int) (MemoryClaim, bool) {
+	ctx = evaluate.WithMaxAnswer(ctx, min(cmp.Or(w.maxAnswerBytes, wp.maxAnswerBytes), wp.maxAnswerBytes))
 	newClaim := wp.newClaim.Load()
 	if newClaim == nil {
 		return unlimitedClaim{ctx}, true
 	}
 	claim := (*newClaim)(ctx)
 	// Only writes of keys come in floods.
-	if key := firstChangedKey(op); key != nil && !claim.CountRequest(key, bytes) {
+	if key := firstChangedKey(w.op); key != nil && !claim.CountRequest(key, bytes) {
 		claim.Close()
 		return nil, false
 	}
@@ -53,19 +55,49 @@ func (m *Member) ShrinkCache() {
 	}
 }
 
+// It is too late to refuse a write when its answer arrives, and the answer's size is unknown before. So a member claims a
+// little memory, and sends that size as a limit. If the answer would exceed it, the write has no effect. The member then
+// claims more, and sends the write again.
 const (
-	// maxUnreservedKeys is how many keys an answer may have without a reservation. kube-apiserver's answers have one key,
-	// and those of etcd's locks have two.
+	// maxUnreservedKeys is how many keys an answer may have without a limit. kube-apiserver's answers have one key, and
+	// those of etcd's locks have two.
 	maxUnreservedKeys = 2
-	// reservedKeyBytes is the memory that is reserved for each key of an answer.
+	// firstAnswerBytes is the first limit. The gateway grants a claim of this size at once.
+	firstAnswerBytes = 64 << 10
+	// answerGrowth is the factor between one limit and the next.
+	answerGrowth = 4
+	// reservedKeyBytes is the memory that is reserved for each key of an answer, if the sequencer takes no limit.
 	reservedKeyBytes = 512 << 10
 )
 
-// reserveAnswer claims the memory for the sequencer's answer. It is too late to refuse a write when its answer arrives.
-func (wp *writePath) reserveAnswer(p *group.Proposal) error {
-	keys := evaluate.MaxAnswerKeys(p.Op)
-	if keys <= maxUnreservedKeys {
-		return nil
+// answerRoom is the memory that a member claims for the answer to a forwarded write. The zero value claims none.
+type answerRoom struct {
+	bytes int
+	// isLimit is set if the sequencer is told to stay within bytes.
+	isLimit bool
+}
+
+// firstRoom returns the room for the first attempt at a write.
+func (wp *writePath) firstRoom(op evaluate.Op) answerRoom {
+	if evaluate.MaxAnswerKeys(op) <= maxUnreservedKeys {
+		return answerRoom{}
 	}
-	return evaluate.MemoryOf(p.Context()).Expect(int(min(keys*reservedKeyBytes, int64(wp.maxAnswerBytes))))
+	return wp.roomOf(firstAnswerBytes)
+}
+
+// nextRoom returns the room for another attempt at a write that has failed with err, or false if err is final.
+func (wp *writePath) nextRoom(op evaluate.Op, last answerRoom, err error) (answerRoom, bool) {
+	switch {
+	case !last.isLimit:
+	case errors.Is(err, evaluate.ErrAnswerTooLong):
+		return wp.roomOf(last.bytes * answerGrowth), true
+	case errors.Is(err, peerapi.ErrUnknownMethod):
+		// The sequencer runs the previous release.
+		return answerRoom{bytes: int(min(evaluate.MaxAnswerKeys(op)*reservedKeyBytes, int64(wp.maxAnswerBytes)))}, true
+	}
+	return answerRoom{}, false
+}
+
+func (wp *writePath) roomOf(bytes int) answerRoom {
+	return answerRoom{bytes: min(bytes, wp.maxAnswerBytes), isLimit: bytes < wp.maxAnswerBytes}
 }

@@ -28,20 +28,20 @@ func (wp *writePath) serveBatch(_ uint64, calls []*peer.Incoming) {
 // single group and delete no range.
 func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
 	wp := b.writes
-	isWrite := c.Method() == peerapi.MethodDo || c.Method() == peerapi.MethodDoChecked
+	isWrite := c.Method() == peerapi.MethodDo || c.Method() == peerapi.MethodDoChecked || c.Method() == peerapi.MethodDoLimited
 	if !isWrite || !wp.seq.IsLocal() || len(c.Payload()) > maxInlineBytes {
 		return false
 	}
-	op, tableVersion, err := decodeWrite(c.Method(), c.Payload())
-	if err != nil || !wp.canBatch(op) {
+	w, err := decodeWrite(c.Method(), c.Payload())
+	if err != nil || !wp.canBatch(w.op) {
 		return false
 	}
-	claim, ok := wp.claimFor(c.Context(), op, len(c.Payload()))
+	claim, ok := wp.claimFor(c.Context(), w, len(c.Payload()))
 	if !ok {
 		return false
 	}
-	p := &group.Proposal{UserData: c, TableVersion: tableVersion}
-	p.Set(claim, op, peerReplier{})
+	p := &group.Proposal{UserData: c, TableVersion: w.tableVersion}
+	p.Set(claim, w.op, peerReplier{})
 	if !b.addLocal(p) {
 		claim.Close()
 		return false
@@ -54,16 +54,16 @@ const maxMemoryWait = 3 * time.Second
 
 // serveWrite is the blocking path for forwarded writes that serveBatch cannot complete.
 func (wp *writePath) serveWrite(ctx context.Context, method byte, payload []byte) ([]byte, error) {
-	op, tableVersion, err := decodeWrite(method, payload)
+	w, err := decodeWrite(method, payload)
 	if err != nil {
 		return nil, err
 	}
-	claim, ok := wp.claimFor(ctx, op, len(payload))
+	claim, ok := wp.claimFor(ctx, w, len(payload))
 	if !ok {
 		return nil, group.ErrTooManyRequests
 	}
 	defer claim.Close()
-	res, err := wp.doLocal(claim, op, tableVersion)
+	res, err := wp.doLocal(claim, w.op, w.tableVersion)
 	if errors.Is(err, evaluate.ErrNoMemory) {
 		bounded, cancel := context.WithTimeout(ctx, maxMemoryWait)
 		defer cancel()
@@ -71,7 +71,7 @@ func (wp *writePath) serveWrite(ctx context.Context, method byte, payload []byte
 			if claim.AwaitMissing(bounded) != nil {
 				return nil, group.ErrTooManyRequests
 			}
-			res, err = wp.doLocal(claim, op, tableVersion)
+			res, err = wp.doLocal(claim, w.op, w.tableVersion)
 		}
 	}
 	if err != nil {

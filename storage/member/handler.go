@@ -168,7 +168,7 @@ func (h handler) onCallsDone(calls []*peer.AsyncCall) { h.m.writes.onAnswers(cal
 func (h handler) serveAsSequencer(ctx context.Context, method byte, payload []byte) ([]byte, error) {
 	m := h.m
 	switch method {
-	case peerapi.MethodDo, peerapi.MethodDoChecked:
+	case peerapi.MethodDo, peerapi.MethodDoChecked, peerapi.MethodDoLimited:
 		return m.writes.serveWrite(ctx, method, payload)
 	case peerapi.MethodWorkCounter:
 		return m.replicas.ServeWorkCounter(), nil
@@ -187,7 +187,7 @@ func (h handler) serveAsSequencer(ctx context.Context, method byte, payload []by
 	case peerapi.MethodLinearizableMembers:
 		return m.reconfig.ServeLinearizableMembers(ctx)
 	}
-	return nil, errors.New("member: unknown request type; the member that sent the request might run a newer version")
+	return nil, peerapi.ErrUnknownMethod
 }
 
 // Snapshot implements peer.Handler.

@@ -113,11 +113,12 @@ func (b *WriteBatch) addRemote(p *group.Proposal) bool {
 	if wp.network.Peers() == nil {
 		return false
 	}
-	f := &forwarded{pending: &wp.pending, proposal: p}
+	f := &forwarded{pending: &wp.pending, proposal: p, room: wp.firstRoom(p.Op)}
+	f.call = &f.firstCall
 	if g, ok := wp.leases.GroupsOf(p.Op).Only(); ok {
-		f.Flow = uint16(g)
+		f.call.Flow = uint16(g)
 	}
-	f.UserData = f
+	f.call.UserData = f
 	p.Executor = f
 	b.remote = append(b.remote, f)
 	return true

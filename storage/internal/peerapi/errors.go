@@ -65,6 +65,8 @@ func FromRemote(err error) error {
 			return group.ErrLeaderChanged
 		case e != nil:
 			return e
+		case remote.Message == ErrUnknownMethod.Error():
+			return ErrUnknownMethod
 		}
 		return errors.New(remote.Message)
 	case errors.Is(err, peer.ErrNotSent), errors.Is(err, peer.ErrBusy):
@@ -100,3 +102,6 @@ var (
 
 // ErrCorruptAlarm means that the sequencer refused a write because of a CORRUPT alarm. The write had no effect.
 var ErrCorruptAlarm = errors.New("member: writes are refused during a CORRUPT alarm")
+
+// ErrUnknownMethod means that the sequencer lacks a method. It has no code, so its text is part of the protocol between members.
+var ErrUnknownMethod = errors.New("member: unknown request type; the member that sent the request might run a newer version")

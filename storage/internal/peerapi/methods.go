@@ -47,13 +47,16 @@ const (
 	MethodPurgeProgress
 	// MethodCanRevert asks any member why it could not return to etcd now. The answer is a text, or empty.
 	MethodCanRevert
+	// MethodDoLimited is like MethodDoChecked, but its payload begins with a limit on the answer's bytes. A write that would
+	// exceed the limit fails, and has no effect.
+	MethodDoLimited
 )
 
 // IsForSequencer reports whether the given peer RPC must be sent to the sequencer. Keep the cases in sync with those in
 // serveAsSequencer in storage/member.
 func IsForSequencer(method byte) bool {
 	switch method {
-	case MethodDo, MethodDoChecked, MethodWorkCounter, MethodPoint, MethodRenew, MethodTimeToLive,
+	case MethodDo, MethodDoChecked, MethodDoLimited, MethodWorkCounter, MethodPoint, MethodRenew, MethodTimeToLive,
 		MethodMembers, MethodRecords, MethodLinearizableMembers, MethodReplace:
 		return true
 	}
