@@ -19,7 +19,7 @@ func (st *State) Enable(secret []byte) ([]Write, error) {
 	if st.enabled {
 		return nil, nil
 	}
-	root := st.users[Root]
+	root := st.users.get(Root)
 	switch {
 	case root == nil:
 		return nil, ErrRootUserNotExist
@@ -45,7 +45,7 @@ func (st *State) AddUser(name string, hash []byte, noPassword bool) ([]Write, er
 	switch {
 	case name == "":
 		return nil, ErrUserEmpty
-	case st.users[name] != nil:
+	case st.users.get(name) != nil:
 		return nil, ErrUserAlreadyExist
 	}
 	u := User{Name: name, NoPassword: noPassword, PasswordRevision: st.revision + 1}
@@ -88,7 +88,7 @@ func (st *State) GrantRole(name, role string) ([]Write, error) {
 	switch {
 	case err != nil:
 		return nil, err
-	case role != Root && st.roles[role] == nil:
+	case role != Root && st.roles.get(role) == nil:
 		return nil, ErrRoleNotFound
 	case old.HasRole(role):
 		return nil, nil
@@ -122,7 +122,7 @@ func (st *State) AddRole(name string) ([]Write, error) {
 	switch {
 	case name == "":
 		return nil, ErrRoleEmpty
-	case st.roles[name] != nil:
+	case st.roles.get(name) != nil:
 		return nil, ErrRoleAlreadyExist
 	}
 	return st.withNextRevision(roleRow(&Role{Name: name})), nil
@@ -133,13 +133,13 @@ func (st *State) DeleteRole(name string) ([]Write, error) {
 	if st.enabled && name == Root {
 		return nil, ErrInvalidAuthMgmt
 	}
-	if st.roles[name] == nil {
+	if st.roles.get(name) == nil {
 		return nil, ErrRoleNotFound
 	}
 	writes := []Write{{Key: rolePrefix + name}}
-	for _, user := range st.Users() {
-		if u := &st.users[user].User; u.HasRole(name) {
-			writes = append(writes, userRow(st.withoutRole(u, name)))
+	for _, a := range st.users.all {
+		if a.HasRole(name) {
+			writes = append(writes, userRow(st.withoutRole(&a.User, name)))
 		}
 	}
 	return st.withNextRevision(writes...), nil
@@ -153,7 +153,7 @@ func (st *State) GrantPermission(role string, p *Permission) ([]Write, error) {
 	case !p.isValid():
 		return nil, ErrInvalidAuthMgmt
 	}
-	old := st.roles[role]
+	old := st.roles.get(role)
 	if old == nil {
 		return nil, ErrRoleNotFound
 	}
@@ -162,7 +162,7 @@ func (st *State) GrantPermission(role string, p *Permission) ([]Write, error) {
 
 // RevokePermission removes a role's permissions for exactly this range.
 func (st *State) RevokePermission(role string, key, end []byte) ([]Write, error) {
-	old := st.roles[role]
+	old := st.roles.get(role)
 	if old == nil {
 		return nil, ErrRoleNotFound
 	}

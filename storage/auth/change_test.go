@@ -260,11 +260,11 @@ func TestChanges(t *testing.T) {
 		"a user": {addUser("carol"), func(t *testing.T, st *State) {
 			t.Helper()
 			require.Contains(t, st.Users(), "carol")
-			require.Equal(t, st.Revision(), st.users["carol"].PasswordRevision)
+			require.Equal(t, st.Revision(), st.users.get("carol").PasswordRevision)
 		}},
 		"a user without a password": {addNoPassword("carol"), func(t *testing.T, st *State) {
 			t.Helper()
-			require.Empty(t, st.users["carol"].Password)
+			require.Empty(t, st.users.get("carol").Password)
 		}},
 		"a user goes": {deleteUser("alice"), func(t *testing.T, st *State) {
 			t.Helper()
@@ -272,14 +272,14 @@ func TestChanges(t *testing.T) {
 		}},
 		"a password": {changePassword("alice", "new"), func(t *testing.T, st *State) {
 			t.Helper()
-			require.Equal(t, "new", string(st.users["alice"].Password))
-			require.Equal(t, st.Revision(), st.users["alice"].PasswordRevision)
-			require.Equal(t, []string{"reader"}, st.users["alice"].Roles)
+			require.Equal(t, "new", string(st.users.get("alice").Password))
+			require.Equal(t, st.Revision(), st.users.get("alice").PasswordRevision)
+			require.Equal(t, []string{"reader"}, st.users.get("alice").Roles)
 		}},
 		"a password for a user without one": {changePassword("cert", "new"), func(t *testing.T, st *State) {
 			t.Helper()
-			require.Empty(t, st.users["cert"].Password)
-			require.True(t, st.users["cert"].NoPassword)
+			require.Empty(t, st.users.get("cert").Password)
+			require.True(t, st.users.get("cert").NoPassword)
 		}},
 		"a role is granted":       {grantRole("bob", "reader"), roles("bob", "reader")},
 		"another, in order":       {grantRole("alice", Root), roles("alice", "reader", Root)},
@@ -309,10 +309,10 @@ func (st *State) rowsOf(t *testing.T) map[string][]byte {
 	t.Helper()
 	tb := new(table)
 	tb.write([]Write{row(metaKey, metaRow{Enabled: st.enabled, Revision: st.revision})})
-	for _, a := range st.users {
+	for _, a := range st.users.all {
 		tb.write([]Write{userRow(&a.User)})
 	}
-	for _, r := range st.roles {
+	for _, r := range st.roles.all {
 		tb.write([]Write{roleRow(r)})
 	}
 	return tb.rows

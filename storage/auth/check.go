@@ -14,7 +14,7 @@ func (st *State) CheckToken(identity Identity) error {
 		return nil
 	}
 	// A revision from the future may stem from before a restore, and would outlive the next changes of the password.
-	if u := st.users[identity.User]; u != nil && u.IsRoot() && u.PasswordRevision <= identity.Revision && identity.Revision < st.revision {
+	if u := st.users.get(identity.User); u != nil && u.IsRoot() && u.PasswordRevision <= identity.Revision && identity.Revision < st.revision {
 		return nil
 	}
 	return ErrAuthOldRevision
@@ -44,18 +44,19 @@ func (st *State) check(identity Identity, key, end []byte, write bool) error {
 	case identity.Revision < st.revision:
 		return ErrAuthOldRevision
 	}
-	a := st.users[identity.User]
+	a := st.users.get(identity.User)
 	switch {
 	case a == nil:
 		return ErrPermissionDenied
 	case a.IsRoot():
 		return nil
 	}
-	read, written := st.permittedKeys(a)
+	r := st.rightsOf(a)
+	permitted := r.read
 	if write {
-		read = written
+		permitted = r.write
 	}
-	if !read.contain(key, end) {
+	if !permitted.contain(key, end) {
 		return ErrPermissionDenied
 	}
 	return nil
@@ -89,7 +90,7 @@ func (st *State) CheckUser(identity Identity, name string) error {
 
 // CheckRole returns an error unless the caller is an administrator or has the role.
 func (st *State) CheckRole(identity Identity, role string) error {
-	if u := st.users[identity.User]; u != nil && u.HasRole(role) {
+	if u := st.users.get(identity.User); u != nil && u.HasRole(role) {
 		return nil
 	}
 	return st.CheckAdmin(identity)

@@ -136,7 +136,7 @@ func TestCheckIdentity(t *testing.T) {
 // An old etcd may have stored a permission with an empty key. As in etcd, it grants nothing.
 func TestEmptyKeyGrantsNothing(t *testing.T) {
 	st := sampleTable(t).do(t, enable)
-	st.roles["reader"].Permissions = []Permission{{Type: ReadWrite, End: unboundedEnd}, {Type: ReadOnly, Key: []byte("b")}}
+	st.roles.get("reader").Permissions = []Permission{{Type: ReadWrite, End: unboundedEnd}, {Type: ReadOnly, Key: []byte("b")}}
 	alice := identityOf(st, "alice")
 	require.NoError(t, st.CheckRange(alice, []byte("b"), nil))
 	require.ErrorIs(t, st.CheckRange(alice, []byte("secret"), nil), ErrPermissionDenied)

@@ -2,7 +2,6 @@ package auth
 
 import (
 	"bytes"
-	"maps"
 	"slices"
 )
 
@@ -14,7 +13,7 @@ func (st *State) IsOutdated() bool { return st.isOutdated }
 
 // HasUnconfirmed reports whether a password may have changed at the source.
 func (st *State) HasUnconfirmed() bool {
-	for _, u := range st.users {
+	for _, u := range st.users.all {
 		if u.IsUnconfirmed {
 			return true
 		}
@@ -35,8 +34,8 @@ func (st *State) Adopt() (writes []Write) {
 	if st.isOutdated {
 		writes = append(writes, row(metaKey, metaRow{Enabled: st.enabled, Revision: st.revision}))
 	}
-	for _, name := range st.Users() {
-		if u := st.users[name].User; u.IsUnconfirmed {
+	for _, a := range st.users.all {
+		if u := a.User; u.IsUnconfirmed {
 			u.IsUnconfirmed = false
 			writes = append(writes, userRow(&u))
 		}
@@ -48,20 +47,20 @@ func (st *State) Adopt() (writes []Write) {
 // accepted. The other passwords are taken from st. They become unconfirmed if anything has changed, or mayHaveChanged is set.
 func (st *State) WithPasswords(listed *State, mayHaveChanged bool) []Write {
 	mayHaveChanged = mayHaveChanged || !st.hasSameRules(listed)
-	if listed.revision == firstRevision && len(listed.users)+len(listed.roles) == 0 {
+	if listed.revision == firstRevision && listed.users.len()+listed.roles.len() == 0 {
 		return nil
 	}
 	rows := []Write{row(metaKey, metaRow{Enabled: listed.enabled, Revision: listed.revision})}
 	for _, name := range listed.Roles() {
-		role := listed.roles[name]
-		if name == Root && st.roles[name] != nil {
-			role = st.roles[name] // The source lists no stored permission of this role.
+		role := listed.roles.get(name)
+		if name == Root && st.roles.get(name) != nil {
+			role = st.roles.get(name) // The source lists no stored permission of this role.
 		}
 		rows = append(rows, row(rolePrefix+name, role))
 	}
 	for _, name := range listed.Users() {
-		u := listed.users[name].User
-		switch old := st.users[name]; {
+		u := listed.users.get(name).User
+		switch old := st.users.get(name); {
 		case !mayHaveChanged && !old.IsUnconfirmed:
 			u = old.User
 		case len(u.Password) > 0:
@@ -83,8 +82,8 @@ func (st *State) hasSameRules(other *State) bool {
 		return p.Type == q.Type && bytes.Equal(p.Key, q.Key) && bytes.Equal(p.End, q.End)
 	}
 	return st.revision == other.revision &&
-		maps.EqualFunc(st.users, other.users, func(a, b *account) bool { return slices.Equal(a.Roles, b.Roles) }) &&
-		maps.EqualFunc(st.roles, other.roles, func(a, b *Role) bool {
+		st.users.equal(&other.users, func(a, b *account) bool { return slices.Equal(a.Roles, b.Roles) }) &&
+		st.roles.equal(&other.roles, func(a, b *Role) bool {
 			return a.Name == Root || slices.EqualFunc(a.Permissions, b.Permissions, isSamePermission)
 		})
 }

@@ -2,7 +2,7 @@
 //
 // This data is stored in the auth table, which raft replicates. A [State] is an immutable copy of that table. So a
 // method such as [State.AddUser] only validates a change, and returns the rows to write. The caller commits these rows
-// through raft, and then calls [Load] to get a new State. Nothing here waits, reads files or uses a network.
+// through raft, and then calls [State.After] to get a new State. Nothing here waits, reads files or uses a network.
 //
 // A State has an auth revision, which counts its changes and is unrelated to the store's revision. An [Identity] is a
 // user name and the auth revision at which the user was authenticated. It is derived from a token ([Tokens]) or from a
@@ -11,6 +11,7 @@
 // # Files
 //
 //	state.go          State, User and Role: the table's rows, Load, and lookups
+//	by_name.go        the sorted map that successive States share
 //	change.go         the methods that validate a change and return the rows to write
 //	check.go          Identity, the checks of a caller's access, and the password hash for a login
 //	permission.go     Permission, and sets of key ranges

@@ -35,12 +35,12 @@ type grantDates struct {
 
 func (st *State) grantDates() grantDates {
 	dates := grantDates{Revision: st.revision, Users: map[string]map[string]int64{}, Roles: map[string]map[string]int64{}}
-	for name, u := range st.users {
+	for name, u := range st.users.all {
 		if len(u.RolesSince) > 0 {
 			dates.Users[name] = u.RolesSince
 		}
 	}
-	for name, r := range st.roles {
+	for name, r := range st.roles.all {
 		if len(r.RangesSince) > 0 {
 			dates.Roles[name] = r.RangesSince
 		}
@@ -53,13 +53,13 @@ func (st *State) grantDates() grantDates {
 func (st *State) Buckets() (map[string]map[string][]byte, error) {
 	var users []*authpb.User
 	var roles []*authpb.Role
-	for name, u := range st.users {
+	for name, u := range st.users.all {
 		users = append(users, &authpb.User{
 			Name: []byte(name), Password: u.Password, Roles: u.Roles,
 			Options: &authpb.UserAddOptions{NoPassword: u.NoPassword},
 		})
 	}
-	for name, r := range st.roles {
+	for name, r := range st.roles.all {
 		role := &authpb.Role{Name: []byte(name)}
 		for _, p := range r.Permissions {
 			role.KeyPermission = append(role.KeyPermission, &authpb.Permission{

@@ -40,7 +40,7 @@ func (st *State) DateGrants(writes []Write, currentRevision func() (int64, error
 			var u User
 			err = json.Unmarshal(w.Value, &u)
 			var old grantSet
-			if a := st.users[u.Name]; a != nil {
+			if a := st.users.get(u.Name); a != nil {
 				old = a.grantSet()
 			}
 			u.RolesSince = u.grantSet().dated(old, now)
@@ -49,7 +49,7 @@ func (st *State) DateGrants(writes []Write, currentRevision func() (int64, error
 			var r Role
 			err = json.Unmarshal(w.Value, &r)
 			var old grantSet
-			if role := st.roles[r.Name]; role != nil {
+			if role := st.roles.get(r.Name); role != nil {
 				old = role.grantSet()
 			}
 			r.RangesSince = r.grantSet().dated(old, now)
@@ -109,18 +109,19 @@ type readGrant struct {
 // ReadableSince returns the oldest revision of the store at which the user may read [key, end), or 0 if there is no limit.
 // It ignores the keys that the user must not read at all. An empty end selects a single key.
 func (st *State) ReadableSince(user string, key, end []byte) int64 {
-	a := st.users[user]
+	a := st.users.get(user)
 	if !st.enabled || a == nil || a.IsRoot() {
 		return 0
 	}
+	r := st.rightsOf(a)
 	// A user who may read everything below "/" is nobody's successor, and must be able to undo any accident.
-	if read, _ := st.permittedKeys(a); read.contain([]byte("/"), []byte("0")) {
+	if r.read.contain([]byte("/"), []byte("0")) {
 		return 0
 	}
 	wanted := spanOf(Permission{Key: key, End: end})
 	var parts spans
 	var dates []int64
-	for _, g := range a.grants {
+	for _, g := range r.grants {
 		if part, ok := g.intersect(wanted); ok {
 			parts = append(parts, part)
 			dates = append(dates, g.since)

@@ -116,7 +116,7 @@ func parseKeyPair[Public, Private any](
 
 // Issue implements Tokens.
 func (j *jwts) Issue(st *State, user string) (string, error) {
-	if st.users[user] == nil {
+	if st.users.get(user) == nil {
 		return "", ErrAuthFailed
 	}
 	if j.private == nil {

@@ -78,7 +78,7 @@ func newSimpleTokens(member uint64, ttl time.Duration, cluster Members) *simpleT
 
 // Issue implements Tokens.
 func (t *simpleTokens) Issue(st *State, user string) (string, error) {
-	a := st.users[user]
+	a := st.users.get(user)
 	if a == nil || st.secret == "" {
 		return "", ErrAuthFailed
 	}
@@ -151,7 +151,7 @@ func (t *simpleTokens) Verify(st *State, token string) (Identity, bool) {
 			return Identity{}, false
 		}
 	}
-	a := st.users[s.user]
+	a := st.users.get(s.user)
 	if !t.accepts(s.version, now) || s.secret != st.secret || a == nil || a.PasswordRevision != s.passwordRevision ||
 		now.UnixNano()-s.lastUsed.Load() > int64(t.ttl) {
 		t.seen.forget(token)

@@ -4,10 +4,9 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
-	"sync"
+	"sync/atomic"
 )
 
 // Table is the name of the table of users and roles. The name is part of the file format.
@@ -84,17 +83,26 @@ type State struct {
 	enabled  bool
 	revision uint64
 	secret   string
-	users    map[string]*account
-	roles    map[string]*Role
+	users    byName[account]
+	roles    byName[Role]
+	// rolesID is the same pointer in two States only if they have the same roles.
+	rolesID *byte
 	// deniesAll is set only by DenyAll.
 	deniesAll  bool
 	isOutdated bool
 }
 
-// account is a user with the merged permissions of all its roles.
+// account is a user with the merged permissions of all its roles. Successive States share it until the user changes.
 type account struct {
 	User
-	once        sync.Once
+	// rights is nil before the first use.
+	rights atomic.Pointer[rights]
+}
+
+// rights has the merged permissions of a user's roles.
+type rights struct {
+	// rolesID is State.rolesID of the roles that were merged.
+	rolesID     *byte
 	read, write spans
 	// grants has the parts of read, oldest first.
 	grants []readGrant
@@ -102,34 +110,82 @@ type account struct {
 
 // Load builds a State from the auth table. It keeps no reference to rows.
 func Load(version int64, rows map[string][]byte) (*State, error) {
-	st := &State{version: version, revision: firstRevision, users: map[string]*account{}, roles: map[string]*Role{}}
+	st := &State{version: version, revision: firstRevision}
 	for key, value := range rows {
-		var err error
-		name, isUser := strings.CutPrefix(key, userPrefix)
-		role, isRole := strings.CutPrefix(key, rolePrefix)
-		switch {
-		case key == metaKey:
-			var m metaRow
-			err = json.Unmarshal(value, &m)
-			st.enabled = m.Enabled
-			st.revision = m.Revision
-			st.isOutdated = m.IsOutdated
-		case key == secretKey:
-			st.secret = string(value)
-		case isUser:
-			a := new(account)
-			err = json.Unmarshal(value, &a.User)
-			st.users[name] = a
-		case isRole:
-			r := new(Role)
-			err = json.Unmarshal(value, r)
-			st.roles[role] = r
-		}
-		if err != nil {
-			return nil, fmt.Errorf("auth: cannot decode stored record %q: %w", key, err)
+		if err := st.setRow(key, value); err != nil {
+			return nil, err
 		}
 	}
 	return st, nil
+}
+
+// After returns the State that the writes lead to, which has the given version. It decodes only the written rows, and keeps
+// no reference to them.
+//
+// REQUIRES: !st.DeniesAll().
+func (st *State) After(version int64, writes []Write) (*State, error) {
+	next := *st
+	next.version = version
+	next.users = st.users.clone()
+	next.roles = st.roles.clone()
+	for _, w := range writes {
+		if w.Value == nil {
+			next.removeRow(w.Key)
+		} else if err := next.setRow(w.Key, w.Value); err != nil {
+			return nil, err
+		}
+	}
+	return &next, nil
+}
+
+// setRow decodes a row into st, which must not be in use yet.
+func (st *State) setRow(key string, value []byte) (err error) {
+	name, isUser := strings.CutPrefix(key, userPrefix)
+	role, isRole := strings.CutPrefix(key, rolePrefix)
+	switch {
+	case key == metaKey:
+		var m metaRow
+		err = json.Unmarshal(value, &m)
+		st.setMeta(m)
+	case key == secretKey:
+		st.secret = string(value)
+	case isUser:
+		a := new(account)
+		err = json.Unmarshal(value, &a.User)
+		st.users.set(name, a)
+	case isRole:
+		r := new(Role)
+		err = json.Unmarshal(value, r)
+		st.roles.set(role, r)
+		st.rolesID = new(byte)
+	}
+	if err != nil {
+		return fmt.Errorf("auth: cannot decode stored record %q: %w", key, err)
+	}
+	return nil
+}
+
+// removeRow reverses setRow.
+func (st *State) removeRow(key string) {
+	name, isUser := strings.CutPrefix(key, userPrefix)
+	role, isRole := strings.CutPrefix(key, rolePrefix)
+	switch {
+	case key == metaKey:
+		st.setMeta(metaRow{Revision: firstRevision})
+	case key == secretKey:
+		st.secret = ""
+	case isUser:
+		st.users.remove(name)
+	case isRole:
+		st.roles.remove(role)
+		st.rolesID = new(byte)
+	}
+}
+
+func (st *State) setMeta(m metaRow) {
+	st.enabled = m.Enabled
+	st.revision = m.Revision
+	st.isOutdated = m.IsOutdated
 }
 
 // Version returns the version of the auth table (see [Table]) from which st was loaded.
@@ -143,7 +199,7 @@ func (st *State) Revision() uint64 { return st.revision }
 
 // User returns the named user, or ErrUserNotFound. The caller must not modify the result.
 func (st *State) User(name string) (*User, error) {
-	a := st.users[name]
+	a := st.users.get(name)
 	if a == nil {
 		return nil, ErrUserNotFound
 	}
@@ -151,12 +207,12 @@ func (st *State) User(name string) (*User, error) {
 }
 
 // Users returns the users' names, sorted.
-func (st *State) Users() []string { return slices.Sorted(maps.Keys(st.users)) }
+func (st *State) Users() []string { return st.users.names() }
 
 // Role returns the named role, or ErrRoleNotFound. The root role always covers all keys. The caller must not modify the
 // result.
 func (st *State) Role(name string) (*Role, error) {
-	r := st.roles[name]
+	r := st.roles.get(name)
 	switch {
 	case r == nil:
 		return nil, ErrRoleNotFound
@@ -167,36 +223,39 @@ func (st *State) Role(name string) (*Role, error) {
 }
 
 // Roles returns the roles' names, sorted.
-func (st *State) Roles() []string { return slices.Sorted(maps.Keys(st.roles)) }
+func (st *State) Roles() []string { return st.roles.names() }
 
-// permittedKeys returns the keys that a user may read, and the keys that the user may write. It computes both sets on
-// first use.
-func (st *State) permittedKeys(a *account) (read, write spans) {
-	a.once.Do(func() {
-		for _, name := range a.Roles {
-			role := st.roles[name]
-			if role == nil {
-				continue
+// rightsOf returns the keys that a user may read and write. It computes them on the first use after a change of the user, or
+// of any role.
+func (st *State) rightsOf(a *account) *rights {
+	if r := a.rights.Load(); r != nil && r.rolesID == st.rolesID {
+		return r
+	}
+	r := &rights{rolesID: st.rolesID}
+	for _, name := range a.Roles {
+		role := st.roles.get(name)
+		if role == nil {
+			continue
+		}
+		for _, p := range role.Permissions {
+			if !p.isValid() {
+				continue // An old etcd may have stored a permission with an empty key, which grants nothing.
 			}
-			for _, p := range role.Permissions {
-				if !p.isValid() {
-					continue // An old etcd may have stored a permission with an empty key, which grants nothing.
-				}
-				s := spanOf(p)
-				if p.reads() {
-					a.read = append(a.read, s)
-					a.grants = append(a.grants, readGrant{s, max(role.RangesSince[p.rangeName()], a.RolesSince[name])})
-				}
-				if p.Type == WriteOnly || p.Type == ReadWrite {
-					a.write = append(a.write, s)
-				}
+			s := spanOf(p)
+			if p.reads() {
+				r.read = append(r.read, s)
+				r.grants = append(r.grants, readGrant{s, max(role.RangesSince[p.rangeName()], a.RolesSince[name])})
+			}
+			if p.Type == WriteOnly || p.Type == ReadWrite {
+				r.write = append(r.write, s)
 			}
 		}
-		a.read = a.read.merge()
-		a.write = a.write.merge()
-		slices.SortFunc(a.grants, func(x, y readGrant) int { return cmp.Compare(x.since, y.since) })
-	})
-	return a.read, a.write
+	}
+	r.read = r.read.merge()
+	r.write = r.write.merge()
+	slices.SortFunc(r.grants, func(x, y readGrant) int { return cmp.Compare(x.since, y.since) })
+	a.rights.Store(r)
+	return r
 }
 
 // DenyAll returns a State that denies everything.
