@@ -131,11 +131,11 @@ type passwordStore struct {
 	blocked atomic.Int64
 }
 
-func (s *passwordStore) LinearizableRecords(ctx context.Context, table string) (int64, map[string][]byte, error) {
+func (s *passwordStore) AwaitRecords(ctx context.Context, table string) (int64, error) {
 	s.blocked.Add(1)
 	defer s.blocked.Add(-1)
 	<-s.unblock
-	return s.fakeStore.LinearizableRecords(ctx, table)
+	return s.fakeStore.AwaitRecords(ctx, table)
 }
 
 // A flood of logins with wrong passwords must not occupy all processors. A login with the right password must

@@ -327,6 +327,15 @@ func (f *fakeStore) LinearizableRecords(_ context.Context, table string) (int64,
 	return f.Records(table)
 }
 
+func (f *fakeStore) AwaitRecords(_ context.Context, table string) (int64, error) {
+	version, _, err := f.Records(table)
+	return version, err
+}
+
+func (*fakeStore) RecordChanges(string, int64) (int64, []mvcc.RecordWrite, bool) {
+	return 0, nil, false
+}
+
 func (f *fakeStore) WriteRecords(_ context.Context, table string, version int64, writes []mvcc.RecordWrite) (int64, error) {
 	f.recordsMu.Lock()
 	defer f.recordsMu.Unlock()

@@ -25,9 +25,9 @@ type loginStore struct {
 	latest atomic.Pointer[context.Context]
 }
 
-func (s *loginStore) LinearizableRecords(ctx context.Context, table string) (int64, map[string][]byte, error) {
+func (s *loginStore) AwaitRecords(ctx context.Context, table string) (int64, error) {
 	s.latest.Store(&ctx)
-	return s.fakeStore.LinearizableRecords(ctx, table)
+	return s.fakeStore.AwaitRecords(ctx, table)
 }
 
 // The server checks an HTTP Basic password by making a login call to itself. This call must carry the client's address,

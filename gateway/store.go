@@ -95,6 +95,10 @@ type Store interface {
 	Records(table string) (version int64, rows map[string][]byte, err error)
 	// LinearizableRecords is like Records, but linearizable.
 	LinearizableRecords(ctx context.Context, table string) (version int64, rows map[string][]byte, err error)
+	// AwaitRecords waits until Records is as recent as LinearizableRecords would be, and returns the version to expect.
+	AwaitRecords(ctx context.Context, table string) (version int64, err error)
+	// RecordChanges returns a table's version and the writes since an earlier one, or false if those are unknown.
+	RecordChanges(table string, since int64) (version int64, writes []mvcc.RecordWrite, ok bool)
 	// WriteRecords changes a table and returns its new version. If the given version is out of date, it returns
 	// evaluate.ErrRecordsChanged.
 	WriteRecords(ctx context.Context, table string, version int64, writes []mvcc.RecordWrite) (now int64, err error)

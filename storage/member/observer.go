@@ -29,7 +29,7 @@ func (o observer) Applied(index uint64, out *mvcc.Outcome) {
 		o.m.leases.Applied(out.Leases)
 	}
 	if len(out.Records) > 0 {
-		o.m.recordsChanged(index, out.Records)
+		o.m.recordsChanged(o.m.records.Apply(index, out.Records))
 	}
 	if len(out.Bulk) > 0 {
 		o.m.tombstones.Wake()
@@ -60,7 +60,7 @@ func (o observer) Restored(at mvcc.Applied) {
 		o.m.env.Fail(err)
 		return
 	}
-	o.m.recordsChanged(at.Index, nil)
+	o.m.recordsChanged(o.m.records.Invalidate(at.Index))
 	o.Compacted(o.m.replicas.Core.Store.DecidedCompaction())
 }
 
@@ -94,9 +94,8 @@ func (o observer) loadMembers() {
 	}
 }
 
-// recordsChanged is called after core's entries up to index have changed the given tables. A nil slice stands for all tables.
-func (m *Member) recordsChanged(index uint64, tables []string) {
-	tables = m.records.Invalidate(index, tables)
+// recordsChanged is called after the given tables have changed, once m.records knows that.
+func (m *Member) recordsChanged(tables []string) {
 	if slices.Contains(tables, MigrationTable) || slices.Contains(tables, alarm.Table) {
 		if err := m.restrictions.load(); err != nil {
 			m.env.Fail(err)

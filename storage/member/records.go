@@ -1,6 +1,10 @@
 package member
 
-import "context"
+import (
+	"context"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
 
 // Records calls [records.Cache.Get].
 func (m *Member) Records(name string) (version int64, rows map[string][]byte, err error) {
@@ -12,4 +16,14 @@ func (m *Member) LinearizableRecords(
 	ctx context.Context, name string,
 ) (version int64, rows map[string][]byte, err error) {
 	return m.seq.LatestRecords(ctx, name)
+}
+
+// AwaitRecords calls [link.Sequencer.AwaitRecords].
+func (m *Member) AwaitRecords(ctx context.Context, name string) (version int64, err error) {
+	return m.seq.AwaitRecords(ctx, name)
+}
+
+// RecordChanges calls [records.Cache.Changes].
+func (m *Member) RecordChanges(name string, since int64) (version int64, writes []mvcc.RecordWrite, ok bool) {
+	return m.records.Changes(name, since)
 }

@@ -56,6 +56,8 @@ func testRecords(t *testing.T) {
 		_, rows, err := c.nodes[i%3].Records("of-test")
 		require.NoError(t, err)
 		require.Equal(t, want, rows)
+		_, writes, _ := c.nodes[i%3].RecordChanges("of-test", int64(i))
+		require.Equal(t, []mvcc.RecordWrite{w}, writes)
 		version, rows, err = c.nodes[(i+1)%3].LinearizableRecords(t.Context(), "of-test")
 		require.NoError(t, err)
 		require.EqualValues(t, i+1, version)

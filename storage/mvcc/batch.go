@@ -113,8 +113,8 @@ type Outcome struct {
 	Bulk []BulkDelete
 	// Leases are the changes of leases, in order.
 	Leases []LeaseChange
-	// Records holds the names of the record tables that the batch has changed.
-	Records []string
+	// Records holds the changes of record tables, in order.
+	Records []RecordChange
 	// Compactions lists the revisions of the batch's compactions, in order.
 	Compactions []int64
 	// Compacted is the revision of the batch's last compaction, or 0 if it has none.

@@ -21,6 +21,14 @@ type RecordWrite struct {
 	Value []byte
 }
 
+// RecordChange is an applied change of a table of records. It pins no log entry.
+type RecordChange struct {
+	Table string
+	// Version is the table's version after the change.
+	Version int64
+	Writes  []RecordWrite
+}
+
 func (g GroupID) recordKey(dst []byte, table, key string) []byte {
 	dst = append(g.table(dst, tableRecord), table...)
 	return engine.AppendPrefix(append(append(dst, 0), key...))
@@ -96,22 +104,26 @@ func (b *Batch) addRecords(r *wire.Reader) error {
 	version := r.Int()
 	n := r.Int()
 	g := b.store.group
+	change := RecordChange{Table: table, Version: version}
 	for ; n > 0 && r.Err() == nil; n-- {
-		b.keyBuf = g.recordKey(b.keyBuf[:0], table, string(r.Bytes()))
+		w := RecordWrite{Key: string(r.Bytes())}
+		b.keyBuf = g.recordKey(b.keyBuf[:0], table, w.Key)
 		var err error
 		if r.Int() == 0 {
 			err = b.pb.Delete(b.keyBuf, nil)
 		} else {
-			err = b.pb.Set(b.keyBuf, r.Bytes(), nil)
+			w.Value = append([]byte{}, r.Bytes()...)
+			err = b.pb.Set(b.keyBuf, w.Value, nil)
 		}
 		if err != nil {
 			return err
 		}
+		change.Writes = append(change.Writes, w)
 	}
 	if r.Err() != nil {
 		return r.Err()
 	}
-	b.out.Records = append(b.out.Records, table)
+	b.out.Records = append(b.out.Records, change)
 	b.keyBuf = g.recordKey(b.keyBuf[:0], table, "")
 	return b.pb.Set(b.keyBuf, binary.BigEndian.AppendUint64(nil, uint64(version)), nil)
 }

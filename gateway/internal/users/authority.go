@@ -21,7 +21,8 @@ import (
 // Store is the part of *member.Member that an Authority uses.
 type Store interface {
 	Records(table string) (version int64, rows map[string][]byte, err error)
-	LinearizableRecords(ctx context.Context, table string) (version int64, rows map[string][]byte, err error)
+	RecordChanges(table string, since int64) (version int64, writes []mvcc.RecordWrite, ok bool)
+	AwaitRecords(ctx context.Context, table string) (version int64, err error)
 	WriteRecords(ctx context.Context, table string, version int64, writes []mvcc.RecordWrite) (now int64, err error)
 	ReadIndex(ctx context.Context) (revision int64, err error)
 	LeaseKeys(id int64) ([][]byte, error)
@@ -66,6 +67,8 @@ type Authority struct {
 
 	// state caches the users and roles. It is nil if they must be read again. Hold stateMu to set this field.
 	state atomic.Pointer[auth.State]
+	// decoded is the last table that could be read and decoded, or nil. A newer one is built from it and the changes since.
+	decoded atomic.Pointer[auth.State]
 	// invalidations is the number of calls to Invalidate. Hold stateMu to change this field.
 	invalidations atomic.Uint64
 	// hasConfirmed is set once recent has reached the cluster.
@@ -117,8 +120,7 @@ func (a *Authority) Current() *auth.State {
 	}
 	for {
 		before := a.invalidations.Load()
-		version, rows, err := a.cfg.Store.Records(auth.Table)
-		st := a.load(version, rows, err)
+		st, err := a.load()
 		if err == nil && a.maybeCache(st, before) {
 			return st
 		}
@@ -143,11 +145,11 @@ func (a *Authority) maybeCache(st *auth.State, invalidations uint64) bool {
 
 // latest is like Current, but includes every change that was acknowledged before the call.
 func (a *Authority) latest(ctx context.Context) (*auth.State, error) {
-	version, rows, err := a.cfg.Store.LinearizableRecords(ctx, auth.Table)
+	version, err := a.cfg.Store.AwaitRecords(ctx, auth.Table)
 	if err != nil {
 		return nil, err
 	}
-	return a.stateOf(version, rows), nil
+	return a.atLeast(version)
 }
 
 // recent is like latest, but needs no quorum: a member that cannot reach the others keeps its users and roles. It fails if
@@ -158,10 +160,11 @@ func (a *Authority) recent(ctx context.Context) (*auth.State, error) {
 	}
 	bounded, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
-	version, rows, err := a.cfg.Store.LinearizableRecords(bounded, auth.Table)
+	version, err := a.cfg.Store.AwaitRecords(bounded, auth.Table)
 	if err == nil {
 		a.hasConfirmed.Store(true)
-		return a.stateOf(version, rows), nil
+		st, _ := a.atLeast(version) // After a failure, st permits nothing.
+		return st, nil
 	}
 	if st := a.Current(); st.Version() >= version {
 		return st, ctx.Err() // A caller must not skip the attempt with a short deadline.
@@ -169,25 +172,51 @@ func (a *Authority) recent(ctx context.Context) (*auth.State, error) {
 	return nil, errBehind
 }
 
-// stateOf decodes the table, unless this version is cached.
-func (a *Authority) stateOf(version int64, rows map[string][]byte) *auth.State {
-	if st := a.Current(); st.Version() == version {
-		return st
+// atLeast returns the given version of the table, or a later one. Its results are those of load.
+//
+// REQUIRES: this member has applied that version.
+func (a *Authority) atLeast(version int64) (*auth.State, error) {
+	if st := a.Current(); st.Version() >= version {
+		return st, nil
 	}
-	return a.load(version, rows, nil)
+	return a.load() // Invalidate has not been called yet.
 }
 
-// load decodes the table of users and roles. The argument err is the error, if any, from reading the table. If reading
-// or decoding has failed, load returns a state that permits nothing.
-func (a *Authority) load(version int64, rows map[string][]byte, err error) *auth.State {
-	st, loadErr := auth.Load(version, rows)
-	if err = errors.Join(err, loadErr); err != nil {
+// load reads and decodes the table of users and roles. If either fails, load returns a state that permits nothing. It
+// returns an error too if reading has failed.
+func (a *Authority) load() (*auth.State, error) {
+	if st := a.loadChanges(); st != nil {
+		a.decoded.Store(st)
+		return st, nil
+	}
+	version, rows, readErr := a.cfg.Store.Records(auth.Table)
+	st, decodeErr := auth.Load(version, rows)
+	if err := errors.Join(readErr, decodeErr); err != nil {
 		if skipped, ok := a.readLogThrottle.Allow(a.cfg.Clock.Now()); ok {
 			a.cfg.Logger.Error("cannot read users and roles; refusing requests",
 				slog.Any("error", err), slog.Int("suppressed", skipped))
 		}
-		return auth.DenyAll(version)
+		return auth.DenyAll(version), readErr
 	}
+	a.decoded.Store(st)
+	return st, nil
+}
+
+// loadChanges decodes only the rows that have changed since a.decoded. It returns nil if the whole table must be read.
+func (a *Authority) loadChanges() *auth.State {
+	old := a.decoded.Load()
+	if old == nil {
+		return nil
+	}
+	version, rows, ok := a.cfg.Store.RecordChanges(auth.Table, old.Version())
+	if !ok {
+		return nil
+	}
+	writes := make([]auth.Write, len(rows))
+	for i, row := range rows {
+		writes[i] = auth.Write(row)
+	}
+	st, _ := old.After(version, writes) // load reports a malformed row, unless a later write has replaced it.
 	return st
 }
 
@@ -272,21 +301,23 @@ func (a *Authority) run(ctx context.Context, by Caller, trustRefusal bool, may R
 }
 
 // Change is the entry point for updates of users and roles. It fails unless the client is an administrator. fn returns
-// the writes to make. If they conflict with another change, fn is called again.
+// the writes to make. It is called again if it might have seen outdated users and roles.
 func (a *Authority) Change(ctx context.Context, fn func(*auth.State) ([]auth.Write, error)) error {
-	for {
-		by, err := a.CheckLatest(ctx, Admin)
-		if err != nil {
-			return err
+	// The first attempt uses this member's copy, because the store refuses the writes if that is outdated.
+	for check, isLatest := a.CheckLocal, false; ; check, isLatest = a.CheckLatest, true {
+		by, err := check(ctx, Admin)
+		var writes []auth.Write
+		if err == nil {
+			writes, err = fn(by.State)
 		}
-		writes, err := fn(by.State)
 		if err == nil {
 			writes, err = by.State.DateGrants(writes, func() (int64, error) { return a.cfg.Store.ReadIndex(ctx) })
 		}
-		if err != nil || len(writes) == 0 {
-			return err
-		}
-		if err = a.write(ctx, by.State, writes); !errors.Is(err, evaluate.ErrRecordsChanged) {
+		if err == nil && len(writes) > 0 {
+			if err = a.write(ctx, by.State, writes); !errors.Is(err, evaluate.ErrRecordsChanged) {
+				return err
+			}
+		} else if isLatest {
 			return err
 		}
 	}

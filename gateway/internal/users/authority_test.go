@@ -40,9 +40,13 @@ func (f *fakeStore) Records(string) (int64, map[string][]byte, error) {
 	return f.version, maps.Clone(f.rows), nil
 }
 
-func (f *fakeStore) LinearizableRecords(_ context.Context, table string) (int64, map[string][]byte, error) {
+func (f *fakeStore) AwaitRecords(context.Context, string) (int64, error) {
 	f.waits++
-	return f.Records(table)
+	return f.version, nil
+}
+
+func (*fakeStore) RecordChanges(string, int64) (int64, []mvcc.RecordWrite, bool) {
+	return 0, nil, false
 }
 
 func (f *fakeStore) WriteRecords(_ context.Context, _ string, version int64, writes []mvcc.RecordWrite) (int64, error) {

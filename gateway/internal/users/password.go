@@ -1,6 +1,7 @@
 package users
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -43,15 +44,21 @@ func (a *Authority) HashPassword(ctx context.Context, password string) ([]byte, 
 	return bcrypt.GenerateFromPassword([]byte(password), a.cfg.BcryptCost)
 }
 
-// Authenticate checks a password and returns a token. It starts over if users or roles change during the call.
+// Authenticate checks a password and returns a token. It checks again if the password changes during the call.
 func (a *Authority) Authenticate(ctx context.Context, name, password string) (token string, err error) {
+	// matchingHash is the last hash that the password has matched.
+	var matchingHash []byte
 	for {
 		st, err := a.latest(ctx)
 		if err != nil {
 			return "", err
 		}
 		hash, err := st.Credentials(name)
-		if err == nil && !a.passwordMatches(password, hash) {
+		if err == nil && (matchingHash == nil || !bytes.Equal(hash, matchingHash)) {
+			if a.passwordMatches(password, hash) {
+				matchingHash = hash
+				continue // The comparison is slow, so users and roles may have changed in the meantime.
+			}
 			err = auth.ErrAuthFailed
 		}
 		if err != nil {
@@ -70,17 +77,7 @@ func (a *Authority) Authenticate(ctx context.Context, name, password string) (to
 			}
 			continue
 		}
-		token, err := a.cfg.Tokens.Issue(st, name)
-		if err != nil {
-			return "", err
-		}
-		after, err := a.latest(ctx)
-		if err != nil {
-			return "", err
-		}
-		if after.Revision() == st.Revision() {
-			return token, nil
-		}
+		return a.cfg.Tokens.Issue(st, name)
 	}
 }
 

@@ -19,8 +19,8 @@ type stuckStore struct {
 	clusterVersion int64
 }
 
-func (s stuckStore) LinearizableRecords(context.Context, string) (int64, map[string][]byte, error) {
-	return s.clusterVersion, nil, context.DeadlineExceeded
+func (s stuckStore) AwaitRecords(context.Context, string) (int64, error) {
+	return s.clusterVersion, context.DeadlineExceeded
 }
 
 func TestLaggingMemberCatchesUpOrRefuses(t *testing.T) {

@@ -3,7 +3,7 @@
 //
 // # Invariants
 //
-//  1. storage/member calls Invalidate after each change to a table.
+//  1. storage/member calls Apply after each change to a table, and Invalidate after a snapshot.
 //  2. Rows that were returned never change.
 //  3. An absence is recorded before its first revision is stored.
 //

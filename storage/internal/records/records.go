@@ -40,14 +40,9 @@ func (rs *Cache) Index() uint64 { return rs.index.Load() }
 // Changed returns a channel that is closed at the next call of NotifyChanged.
 func (rs *Cache) Changed() <-chan struct{} { return rs.changed.Wait() }
 
-// NotifyChanged wakes the goroutines that wait for a change of the tables. Call it after Invalidate, once all else that
-// depends on the tables is up to date.
+// NotifyChanged wakes the goroutines that wait for a change of the tables. Call it after Apply or Invalidate, once all
+// else that depends on the tables is up to date.
 func (rs *Cache) NotifyChanged() { rs.changed.Notify() }
-
-type table struct {
-	version int64
-	rows    map[string][]byte
-}
 
 func (rs *Cache) all() map[string]*table {
 	if all := rs.tables.Load(); all != nil {
@@ -56,30 +51,59 @@ func (rs *Cache) all() map[string]*table {
 	return nil
 }
 
-// Invalidate drops the tables that core's entries up to index have changed, and returns their names. A nil slice means
-// all tables.
-func (rs *Cache) Invalidate(index uint64, tables []string) []string {
+// Apply notes the changes that core's entries up to index have made, and returns the names of their tables.
+func (rs *Cache) Apply(index uint64, changes []mvcc.RecordChange) (tables []string) {
 	rs.index.Store(index)
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	now := map[string]*table{}
-	maps.Copy(now, rs.all())
-	if tables == nil {
-		tables = slices.Collect(maps.Keys(now))
-	}
-	for _, t := range tables {
-		if now[t] != nil {
-			now[t] = nil
+	now := maps.Clone(rs.all())
+	for _, change := range changes {
+		tables = append(tables, change.Table)
+		if t := now[change.Table]; t != nil {
+			now[change.Table] = t.after(change)
 		}
 	}
 	rs.tables.Store(&now)
 	return tables
 }
 
+// Invalidate drops all tables, because a snapshot has replaced core's entries up to index. It returns their names.
+func (rs *Cache) Invalidate(index uint64) (tables []string) {
+	rs.index.Store(index)
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	now := map[string]*table{}
+	for name := range rs.all() {
+		tables = append(tables, name)
+		now[name] = nil
+	}
+	rs.tables.Store(&now)
+	return tables
+}
+
+// Version is like Get, without the rows. It does not read the table again after a change.
+func (rs *Cache) Version(name string) (int64, error) {
+	if t := rs.all()[name]; t != nil {
+		return t.version, nil
+	}
+	version, _, err := rs.Get(name)
+	return version, err
+}
+
+// Changes returns a table's version, and the writes that lead to it from an earlier version, in order. If it no longer has
+// them, it returns false, and the caller must use Get. The caller must not modify the values.
+func (rs *Cache) Changes(name string, since int64) (version int64, writes []mvcc.RecordWrite, ok bool) {
+	t := rs.all()[name]
+	if t == nil || since > t.version || t.version-since > int64(len(t.recent)) {
+		return 0, nil, false
+	}
+	return t.version, slices.Concat(t.recent[len(t.recent)-int(t.version-since):]...), true
+}
+
 // Get returns the version and the rows of this member's copy of a table. The version is the number of changes to
 // the table. The caller must not modify the rows. Get fails only if the disk has failed or the member has stopped.
 func (rs *Cache) Get(name string) (version int64, rows map[string][]byte, err error) {
-	if t := rs.all()[name]; t != nil {
+	if t := rs.all()[name]; t != nil && t.rows != nil {
 		return t.version, t.rows, nil
 	}
 	if !rs.env.Hold() {
@@ -88,7 +112,7 @@ func (rs *Cache) Get(name string) (version int64, rows map[string][]byte, err er
 	defer rs.env.Release()
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	if t := rs.all()[name]; t != nil {
+	if t := rs.all()[name]; t != nil && t.rows != nil {
 		return t.version, t.rows, nil // Another caller has just read the table.
 	}
 	return rs.readLocked(name)
@@ -104,11 +128,15 @@ func (rs *Cache) Read(name string) (version int64, rows map[string][]byte, err e
 }
 
 func (rs *Cache) readLocked(name string) (version int64, rows map[string][]byte, err error) {
-	// A concurrent write cannot leave stale rows in the cache. Every write is followed by a call to Invalidate,
-	// which waits for us to release rs.mu and then drops the rows that we cached.
+	// A concurrent write cannot leave stale rows in the cache. Every write is followed by a call to Apply or
+	// Invalidate, which waits for us to release rs.mu and then drops the rows if they are older.
 	t := new(table)
 	if t.version, t.rows, err = rs.core.Records(name); err != nil {
 		return 0, nil, err
+	}
+	if old := rs.all()[name]; old != nil && old.version == t.version {
+		t.recent = old.recent
+		t.recentBytes = old.recentBytes
 	}
 	now := map[string]*table{}
 	maps.Copy(now, rs.all())
@@ -123,7 +151,7 @@ func (rs *Cache) Wait(ctx context.Context, name string, minVersion int64) error 
 	defer cancel()
 	for {
 		changed := rs.changed.Wait()
-		version, _, err := rs.Get(name)
+		version, err := rs.Version(name)
 		if err != nil || version >= minVersion {
 			return err
 		}
@@ -142,7 +170,7 @@ func (rs *Cache) CheckVersion(v evaluate.TableVersion) error {
 	if v.Table == "" {
 		return nil
 	}
-	version, _, err := rs.Get(v.Table)
+	version, err := rs.Version(v.Table)
 	if err == nil && version > v.Version {
 		err = evaluate.ErrRecordsChanged
 	}

@@ -34,7 +34,7 @@ func newTestCopy(t *testing.T) *testCopy {
 		IsAlone: func() bool { return true },
 		WriteRecords: func(_ context.Context, table string, version int64, writes []mvcc.RecordWrite) (int64, error) {
 			c.writes++
-			cache.Invalidate(d.WriteRecords(table, writes...), []string{table})
+			cache.Apply(d.WriteRecords(table, writes...), []mvcc.RecordChange{{Table: table, Version: version + 1, Writes: writes}})
 			return version + 1, nil
 		},
 	})

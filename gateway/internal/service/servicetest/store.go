@@ -34,6 +34,15 @@ func (s *Store) LinearizableRecords(_ context.Context, table string) (version in
 	return s.Records(table)
 }
 
+// AwaitRecords returns the version of a table.
+func (s *Store) AwaitRecords(_ context.Context, table string) (version int64, err error) {
+	version, _, err = s.Records(table)
+	return version, err
+}
+
+// RecordChanges knows no changes.
+func (*Store) RecordChanges(string, int64) (int64, []mvcc.RecordWrite, bool) { return 0, nil, false }
+
 // WriteRecords changes a table, if it still has the given version.
 func (s *Store) WriteRecords(_ context.Context, table string, version int64, writes []mvcc.RecordWrite) (now int64, err error) {
 	s.mu.Lock()
