@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -25,6 +26,14 @@ func TestNextRoom(t *testing.T) {
 	require.Equal(t, answerRoom{bytes: peer.MaxPayloadBytes}, room)
 	_, ok = wp.nextRoom(op, room, evaluate.ErrAnswerTooLong)
 	require.False(t, ok)
+}
+
+func TestEncodeAnswerAllocatesOnce(t *testing.T) {
+	var res evaluate.Result
+	for range 100 {
+		res.KVs = append(res.KVs, &mvccpb.KeyValue{Key: []byte("k"), Value: make([]byte, 1000)})
+	}
+	require.LessOrEqual(t, testing.AllocsPerRun(100, func() { encodeAnswer(&res) }), 1.0)
 }
 
 func FuzzDecodeWrite(f *testing.F) {

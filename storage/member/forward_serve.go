@@ -77,7 +77,12 @@ func (wp *writePath) serveWrite(ctx context.Context, method byte, payload []byte
 	if err != nil {
 		return nil, err
 	}
-	return codec.AppendResult(nil, &res), nil
+	return encodeAnswer(&res), nil
+}
+
+// encodeAnswer allocates once. A growing buffer would allocate several times the size of a long answer.
+func encodeAnswer(res *evaluate.Result) []byte {
+	return codec.AppendResult(make([]byte, 0, res.Bytes()), res)
 }
 
 // peerReplier returns the outcomes of forwarded writes to the members that forwarded them.
@@ -108,7 +113,7 @@ func (peerReplier) Finished(ps []*group.Proposal) {
 			go func() {
 				defer closeClaim(p)
 				var answers peer.Answers
-				answers.Add(call, codec.AppendResult(nil, res), nil)
+				answers.Add(call, encodeAnswer(res), nil)
 				answers.Send()
 			}()
 		default:
