@@ -13,6 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/lease"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
@@ -84,6 +85,30 @@ func testRecords(t *testing.T) {
 		require.NoError(t, err)
 		require.EqualValues(t, 30, version)
 		require.Equal(t, want, rows)
+	}
+}
+
+// A follower whose log hangs can learn a revision only from the sequencer's replies.
+func TestLinearizableCallsRaiseRevision(t *testing.T) {
+	c, disks := newHangingLogCluster(t, withStableLeader)
+	leader := c.leader()
+	follower := c.except(leader)[0]
+	leader.do(&evaluate.LeaseGrant{ID: 1, TTL: 3600})
+	_, err := follower.ReadIndex(t.Context())
+	require.NoError(t, err)
+	c.eventually(leader.LeadersArePlaced, "the follower may still lead a group")
+	disks[follower.name].on.Store(true)
+	defer close(disks[follower.name].release)
+
+	written := leader.put("k", "")
+	_, _, err = follower.LinearizableRecords(t.Context(), alarm.Table)
+	require.NoError(t, err)
+	require.Equal(t, written, follower.Revision())
+	for id, want := range map[int64]error{1: nil, 2: lease.ErrNotFound} {
+		written = leader.put("k", "")
+		_, err = follower.LeaseTimeToLive(t.Context(), id, false)
+		require.ErrorIs(t, err, want)
+		require.Equal(t, written, follower.Revision(), "lease %d", id)
 	}
 }
 
