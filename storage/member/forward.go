@@ -60,7 +60,7 @@ func (f *forwarded) prepareRetry(room answerRoom) bool {
 	return !f.abandoned
 }
 
-// sentWrite is what the sequencer learns of a forwarded write.
+// sentWrite is the message that carries a forwarded write.
 type sentWrite struct {
 	op           evaluate.Op
 	tableVersion evaluate.TableVersion

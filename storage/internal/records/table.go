@@ -8,7 +8,7 @@ const (
 	maxRecentBytes   = 256 << 10
 )
 
-// table is what the cache knows of one version of a table. It never changes.
+// table is the cache entry for one version of a table. It never changes.
 type table struct {
 	version int64
 	// rows is nil if they have not been read at this version.
