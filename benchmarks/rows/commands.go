@@ -24,24 +24,6 @@ const (
 	makeRepository = `[ -e $KEPT/backups ] || $PROGRAM backup create $AT --allow-unencrypted --repository=$KEPT/backups`
 )
 
-// Unmeasured lists the commands that have no row, with the reasons.
-func Unmeasured() map[string]string {
-	const (
-		moves   = "it needs a second cluster; the benchmark mirror-copy and make kube-move measure the copy"
-		etcd    = "it needs a cluster that is converted; make kube-convert measures that"
-		damaged = "it needs a cluster that has lost or must lose members"
-		endless = "it runs until it is stopped"
-	)
-	return map[string]string{
-		"migrate": moves, "migrate abort": moves, "migrate finish": moves, "migrate status": moves,
-		"mirror": moves, "mirror compare": moves, "mirror promote": moves, "mirror reset": moves, "mirror status": moves,
-		"check": etcd, "revert": etcd,
-		"members recover": damaged, "members repair": damaged, "members shrink": damaged,
-		"backup follow": endless, "console": endless,
-		"history apply": "it needs a kube-apiserver; make kube-undo measures it",
-	}
-}
-
 func commands() (all []*Row) {
 	add := func(kind Row, needs string, scripts ...string) {
 		for _, script := range scripts {
