@@ -30,6 +30,9 @@ type (
 	Metrics = pebble.Metrics
 )
 
+// InternalSteps selects, in an Iterator's statistics, the steps over all rows, including deleted and overwritten ones.
+const InternalSteps = pebble.InternalIterCall
+
 // ErrNotFound is returned by DB.Get for a missing key.
 var ErrNotFound = pebble.ErrNotFound
 

@@ -69,6 +69,7 @@ type scratch struct {
 	spare weak.Pointer[engine.Batch]
 	// eventsHint is the number of events in the previous batch, capped at maxEventsHint.
 	eventsHint int
+	headless   headlessKeys
 }
 
 const maxEventsHint = 512
@@ -281,6 +282,9 @@ func (b *Batch) addPut(r *wire.Reader) error {
 	g := b.store.group
 	b.valueBuf = appendRecord(b.valueBuf[:0], h, nil)
 	length := len(b.valueBuf) + len(value)
+	if needsHeadRow(length) {
+		b.headless.remove(key)
+	}
 	if needsHeadRow(length) && b.store.writesHeadRows.Load() {
 		b.keyBuf = g.headKey(b.keyBuf[:0], key)
 		b.headBuf = (&headRow{h, rev.Sub}).append(b.headBuf[:0])
@@ -327,9 +331,11 @@ func (b *Batch) addDelete(r *wire.Reader) error {
 	if err := b.checkRevision(rev); err != nil {
 		return err
 	}
-	b.keyBuf = b.store.group.headKey(b.keyBuf[:0], key)
-	if err := b.rows.Delete(b.keyBuf, nil); err != nil {
-		return err
+	if b.headless.add(key) {
+		b.keyBuf = b.store.group.headKey(b.keyBuf[:0], key)
+		if err := b.rows.Delete(b.keyBuf, nil); err != nil {
+			return err
+		}
 	}
 	b.keyBuf = b.store.group.dataKey(b.keyBuf[:0], key, rev)
 	if err := b.rows.Set(b.keyBuf, nil, nil); err != nil {
@@ -360,8 +366,9 @@ func deletion(key []byte, main int64) *mvccpb.Event {
 }
 
 // addIndex writes a row to the revision index for each event that has none yet. The rows are written together because
-// Pebble inserts consecutive keys faster.
+// Pebble inserts consecutive keys faster. Every commit of versions directly follows a call of addIndex.
 func (b *Batch) addIndex() error {
+	b.store.gaps.beginWrite(b.out.Events[b.indexed:], b.next.Revision)
 	for ; b.indexed < len(b.out.Events); b.indexed++ {
 		kv := b.out.Events[b.indexed].Kv
 		b.keyBuf = b.store.group.revsKey(b.keyBuf[:0], Revision{kv.ModRevision, int64(b.out.Subs[b.indexed])})
@@ -469,6 +476,7 @@ func (b *Batch) Commit() (Outcome, error) {
 	if err != nil {
 		return Outcome{}, fmt.Errorf("mvcc: cannot write the effects of raft entries to the database: %w", err)
 	}
+	s.gaps.endWrite()
 	s.bytes.Add(b.next.Written - s.applied.Written)
 	s.applied = b.next
 	if len(b.staged)+len(s.staged) > 0 {
@@ -545,6 +553,7 @@ func (s *Store) commitAndClose(rows *engine.Batch) error {
 
 // Drop discards an uncommitted batch.
 func (b *Batch) Drop() {
+	b.headless = headlessKeys{}
 	if b.long {
 		_ = b.rows.Close()
 	}

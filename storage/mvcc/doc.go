@@ -32,6 +32,9 @@
 //	get.go              reads of one key at a revision
 //	scan.go             reads of a range of keys at a revision
 //	scan_merge.go       reads of a range in which the keys of several stores interleave
+//	scan_gaps.go        how a scan jumps over gaps, and finds new ones
+//	gaps.go             the cache of key ranges that hold only the rows of deleted keys
+//	gap_list.go         a sorted list of such gaps
 //	count.go            cached key counts for paged lists
 //	count_running.go    key counts of large prefixes, kept current as changes are applied
 //	changes.go          events in revision order, and the check that a change was applied

@@ -58,12 +58,18 @@ func (s *Store) HasSlowLookups() bool { return s.meanReadWait.Load() > int64(slo
 // Latest is like Get, but returns the newest applied version.
 func (s *Store) Latest(key []byte) (*mvccpb.KeyValue, error) { return s.Get(key, maxRevision) }
 
-// lookup calls fn with an iterator for reading one key at rev, the pending bulk deletes, and room for a Pebble key.
+// lookup calls fn with an iterator for reading one key at rev, the pending bulk deletes, and room for a Pebble key. fn must
+// leave the iterator at the key's version, if there is one. lookup does not call fn if the key is in a gap.
 func (s *Store) lookup(key []byte, rev int64, fn func(it *engine.Iterator, pending bulkDeletes, seek []byte) error) error {
 	if len(key) == 0 {
 		return nil
 	}
 	var keyBuf, upperBuf [256]byte
+	span := Span{key, append(append(keyBuf[:0], key...), 0)}
+	if _, end := s.gaps.first(span, rev); end != "" {
+		return s.checkCompacted(rev)
+	}
+	appliedRev := min(rev, s.Revision())
 	// Every creation looks for a missing key. The filters of the last level spare it a read of that level.
 	opts := engine.IterOptions{UpperBound: s.group.dataPrefix(upperBuf[:0], key), UseL6Filters: true}
 	// Append a zero byte, which moves the upper bound just past all versions of key.
@@ -77,8 +83,22 @@ func (s *Store) lookup(key []byte, rev int64, fn func(it *engine.Iterator, pendi
 		return err
 	}
 	err = fn(it, pending, keyBuf[:0])
+	rows := rowsWalked(it)
+	isGap := rows >= minGapRows && !isAtValue(it)
 	if cerr := it.Close(); err == nil && cerr != nil {
 		err = fmt.Errorf("mvcc: cannot close the iterator after reading a key: %w", cerr)
 	}
+	if err == nil && isGap {
+		err = s.noteGap(SpanOf(key, nil), appliedRev, rows)
+	}
 	return err
+}
+
+// isAtValue reports whether an iterator of tableData is at a row other than a tombstone.
+func isAtValue(it *engine.Iterator) bool {
+	if !it.Valid() {
+		return false
+	}
+	row := it.LazyValue()
+	return row.Len() > 0
 }

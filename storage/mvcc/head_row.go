@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/cespare/xxhash/v2"
+
 	"github.com/pebbledash/pebbledash/pkg/wire"
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
@@ -51,9 +53,14 @@ func (h *headRow) decode(row []byte) error {
 
 func (h *headRow) describes(rev Revision) bool { return h.Mod == rev.Main && h.sub == rev.Sub }
 
+// maxOverwrittenHeadRows is the number of overwritten head rows from which a seek is cheaper than a step. A memtable
+// keeps them all, and a step walks each of them.
+const maxOverwrittenHeadRows = 32
+
 // skip moves an iterator of tableData to a version, unless it is at one. It reads the head row that it passes into h.
-// ok is false at the end, and after an error.
-func (h *headRow) skip(it *engine.Iterator) (ok bool, err error) {
+// ok is false at the end, and after an error. seek is the kind of seek that has positioned the iterator, and *buf is a
+// scratch buffer.
+func (h *headRow) skip(it *engine.Iterator, seek func(*engine.Iterator, []byte) bool, buf *[]byte) (ok bool, err error) {
 	for isHeadRow(it.Key()) {
 		row, err := it.ValueAndErr()
 		if err == nil {
@@ -62,7 +69,13 @@ func (h *headRow) skip(it *engine.Iterator) (ok bool, err error) {
 		if err != nil {
 			return false, err
 		}
-		if !it.Next() {
+		if h.Version > maxOverwrittenHeadRows {
+			*buf = engine.AppendVersion(append((*buf)[:0], engine.Prefix(it.Key())...), maxRevision, 0)
+			ok = seek(it, *buf)
+		} else {
+			ok = it.Next()
+		}
+		if !ok {
 			return false, it.Error()
 		}
 	}
@@ -77,7 +90,7 @@ func newestVersion(s *Store, data *engine.Iterator, seek *[]byte, key []byte, ma
 		return h, false, data.Error()
 	}
 	var row headRow
-	if ok, err := row.skip(data); !ok {
+	if ok, err := row.skip(data, (*engine.Iterator).SeekPrefixGE, seek); !ok {
 		return h, false, err
 	}
 	_, rev, err := splitDataKey(data.Key())
@@ -94,6 +107,22 @@ func newestVersion(s *Store, data *engine.Iterator, seek *[]byte, key []byte, ma
 	err = v.read(data)
 	return v.Head, err == nil && !v.Tombstone, err
 }
+
+// headlessKeys remembers some keys whose head rows are deleted. A lock's key is deleted again and again, and each
+// deletion of its head row would add a row that every read of the key has to walk.
+type headlessKeys [256]uint64
+
+// add reports whether the key is new, and so may have a head row.
+func (hk *headlessKeys) add(key []byte) bool {
+	hash := xxhash.Sum64(key)
+	slot := &hk[hash%uint64(len(hk))]
+	isNew := *slot != hash
+	*slot = hash
+	return isNew
+}
+
+// remove forgets a key that may get a head row.
+func (hk *headlessKeys) remove(key []byte) { hk[xxhash.Sum64(key)%uint64(len(hk))] = 0 }
 
 // EnableHeadRows lets the store write head rows. Call it once every member knows them.
 func (s *Store) EnableHeadRows() { s.writesHeadRows.Store(true) }

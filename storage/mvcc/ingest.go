@@ -295,6 +295,7 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	// its own progress.
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
+	s.gaps.reset(Latest) // The snapshot may have keys in the gaps.
 	// The snapshot lacks the old versions that its sender deleted after a compaction. Compact this store to the same
 	// revision, so that reads of these versions are refused.
 	s.Compact(in.scrubbed)

@@ -25,5 +25,14 @@ func (s *Store) IsPartlyScrubbed() bool { return s.partlyScrubbed.Load() }
 // IndexRowsRead returns the number of rows of the revision index that reads of changes have visited.
 func (s *Store) IndexRowsRead() int64 { return s.indexRowsRead.Load() }
 
+// RowsWalked returns the number of rows that the scanner has stepped over in its current key range.
+func (sc *Scanner) RowsWalked() int { return rowsWalked(sc.it) }
+
+// NumGaps returns the number of known gaps.
+func (s *Store) NumGaps() int { return len(s.gaps.known) }
+
+// AnnounceWrite does what Commit does before it writes.
+func (b *Batch) AnnounceWrite() error { return b.addIndex() }
+
 // NumSummaries returns the number of cached summaries.
 func (s *Store) NumSummaries() int { return len(s.summaries.sorted) }

@@ -72,6 +72,7 @@ type Scanner struct {
 	rev Revision
 	// headRow is the last head row that the iterator has passed. Revisions are unique, so it cannot describe another key.
 	headRow headRow
+	stretch stretch
 	seekBuf []byte
 }
 
@@ -81,6 +82,10 @@ type openSegment struct {
 	it    *engine.Iterator
 	// deletes holds the pending bulk deletes that might cover keys in the span.
 	deletes bulkDeletes
+	span    Span
+	// appliedRev is the scan's revision, or the store's if that was lower when the view was opened. If it is 0, the scan
+	// neither uses nor notes gaps.
+	appliedRev int64
 }
 
 // stepsPerCheck is the number of rows between two checks of a scan's context.
@@ -128,6 +133,7 @@ func (s *Store) openSegment(span Span, rev int64) (openSegment, error) {
 		return openSegment{store: s}, s.checkCompacted(rev)
 	}
 	lower, upper := s.group.dataBounds(span)
+	appliedRev := min(rev, s.Revision()) // NB: read this before the view is opened, so that the view has this revision.
 	it, deletes, err := s.view(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
 		return openSegment{}, fmt.Errorf("mvcc: cannot start reading a range of keys: %w", err)
@@ -136,7 +142,12 @@ func (s *Store) openSegment(span Span, rev int64) (openSegment, error) {
 		_ = it.Close()
 		return openSegment{}, err
 	}
-	return openSegment{s, it, deletes.overlapping(span, rev)}, nil
+	// Keep the copies of the bounds, because the caller may reuse its memory.
+	span.Key = engine.Prefix(lower)[tablePrefixLen:]
+	if span.End != nil {
+		span.End = engine.Prefix(upper)[tablePrefixLen:]
+	}
+	return openSegment{s, it, deletes.overlapping(span, rev), span, appliedRev}, nil
 }
 
 // ScanLatest is like Scan, but reads the newest applied state.
@@ -161,14 +172,7 @@ func (sc *Scanner) Next() bool {
 }
 
 func (sc *Scanner) nextInSegment() bool {
-	var ok bool
-	if sc.started {
-		ok = sc.it.NextPrefix()
-	} else {
-		ok = sc.it.First()
-		sc.started = true
-	}
-	for ; ok; ok = sc.it.NextPrefix() {
+	for sc.move() {
 		if sc.steps++; sc.steps%stepsPerCheck == 0 {
 			if sc.reportsProgress {
 				sc.store.workDone.Add(1)
@@ -179,13 +183,17 @@ func (sc *Scanner) nextInSegment() bool {
 		}
 		live, moved := sc.seekVisible()
 		if live {
-			return true
+			sc.passKey()
+			return sc.err == nil
 		}
 		if !moved {
 			break
 		}
 	}
 	sc.fail(sc.it.Error())
+	if sc.err == nil {
+		sc.endStretch(sc.span.End, false)
+	}
 	return false
 }
 
@@ -207,7 +215,7 @@ func (sc *Scanner) nextSegment() {
 // rows are left or an error occurs.
 func (sc *Scanner) seekVisible() (live, ok bool) {
 	for {
-		if ok, err := sc.headRow.skip(sc.it); !ok {
+		if ok, err := sc.headRow.skip(sc.it, (*engine.Iterator).SeekGE, &sc.seekBuf); !ok {
 			sc.fail(err)
 			return false, false
 		}

@@ -93,6 +93,7 @@ type Store struct {
 
 	counts    Counts
 	running   runningCounts
+	gaps      gaps
 	summaries summaries
 	stats     statCounters
 }
@@ -149,6 +150,8 @@ func (s *Store) load() error {
 		s.Compact(compacted)
 	}
 	s.running.reset(applied.Revision)
+	s.gaps.reset(max(applied.Revision, s.partlyAppliedRev))
+	s.scratch.headless = headlessKeys{}
 	// Set s.revision last, so that a reader that sees the revision also sees all its effects. Batch.Commit uses the
 	// same order.
 	s.revision.Store(applied.Revision)
