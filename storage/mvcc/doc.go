@@ -42,6 +42,7 @@
 //	summary.go          summaries of the revision index, with which a walk skips the changes of other keys
 //	versions.go         Version, and reads of all stored versions of a key or span
 //	hash.go             etcd's HashKV
+//	hash_window.go      the checksum of many versions, which are read in key order
 //	hash_tail.go        HashKV at the compacted revision, from a checksum saved before the scrub
 //	hash_journal.go     checksums of recent changes, from which that checksum is put together
 //

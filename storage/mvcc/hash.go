@@ -33,11 +33,11 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, co
 func HashKV(
 	ctx context.Context, stores []*Store, rev, minCompacted int64,
 ) (hash uint32, maxCompacted int64, err error) {
-	w, err := newWalk(ctx, stores, Span{}, 0, rev)
+	view, err := openHashView(ctx, stores, rev)
 	if err != nil {
 		return 0, 0, err
 	}
-	defer w.close()
+	defer view.close()
 	// Open the read views first, and then check the compacted revision. In the opposite order, a compaction could
 	// delete versions between the two steps.
 	if maxCompacted = maxCompactedRevision(stores, minCompacted); rev < maxCompacted {
@@ -51,9 +51,8 @@ func HashKV(
 	} else if !live {
 		liveRev = maxCompacted
 	}
-	h := newHasher()
-	err = h.addAll(w, maxCompacted, liveRev)
-	return h.sum, maxCompacted, err
+	hash, err = view.hash(maxCompacted, liveRev)
+	return hash, maxCompacted, err
 }
 
 // maxCompactedRevision returns the maximum of the given revision and the stores' compacted revisions.
@@ -91,10 +90,13 @@ type hasher struct {
 // way.
 func newHasher() hasher { return hasher{sum: crc32.Checksum([]byte("key"), castagnoli)} }
 
-// addAll hashes the versions in w. It skips a version at or below the compacted revision, unless the version is still
-// current at revision liveRev.
-func (h *hasher) addAll(w *walk, compacted, liveRev int64) error {
+// addAll looks up and hashes the versions in w, starting at revision first. It skips a version at or below the compacted
+// revision, unless the version is still current at revision liveRev.
+func (h *hasher) addAll(w *walk, first Revision, compacted, liveRev int64) error {
 	for w.next() {
+		if w.rev.Compare(first) < 0 {
+			continue
+		}
 		if w.rev.Main <= compacted {
 			if isLive, err := w.live(liveRev); err != nil {
 				return err

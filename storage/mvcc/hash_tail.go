@@ -50,7 +50,7 @@ func NewHashTail(ctx context.Context, stores []*Store, journal *HashJournal, fro
 			if err != nil {
 				return nil, err
 			}
-			err = h.addAll(w, t.From, t.From)
+			err = h.addAll(w, Revision{}, t.From, t.From)
 			w.close()
 			if err != nil {
 				return nil, err
@@ -88,21 +88,21 @@ func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compactedRev fun
 	if t.isFullHash {
 		return t.sum, nil
 	}
-	w, err := newWalk(ctx, stores, Span{}, 0, t.From)
+	view, err := openHashView(ctx, stores, t.From)
 	if err != nil {
 		return 0, err
 	}
-	defer w.close()
+	defer view.close()
 	// The hash is computed at revision t.To. A compaction above that revision may have removed versions that the hash
 	// needs.
 	if maxCompactedRevision(stores, compactedRev()) > t.To {
 		return 0, ErrCompacted
 	}
-	h := newHasher()
-	if err := h.addAll(w, t.From, t.To); err != nil {
+	sum, err := view.hash(t.From, t.To)
+	if err != nil {
 		return 0, err
 	}
-	return joinChecksums(h.sum, t.sum, t.size), nil
+	return joinChecksums(sum, t.sum, t.size), nil
 }
 
 // joinChecksums computes the CRC-32C of two concatenated byte strings from their separate checksums, like zlib's

@@ -1,5 +1,7 @@
 package mvcc
 
+import "context"
+
 // SetTableBytes makes the ingest write tables of about n bytes.
 func (in *Ingest) SetTableBytes(n uint64) { in.tableBytes = n }
 
@@ -36,3 +38,21 @@ func (b *Batch) AnnounceWrite() error { return b.addIndex() }
 
 // NumSummaries returns the number of cached summaries.
 func (s *Store) NumSummaries() int { return len(s.summaries.sorted) }
+
+// HashInWindows hashes the versions up to rev in windows of the given size, or with lookups if that is 0. It also reports
+// whether it has looked up any version.
+func (s *Store) HashInWindows(ctx context.Context, rev int64, versions int) (sum uint32, usedLookups bool, err error) {
+	view, err := openHashView(ctx, []*Store{s}, rev)
+	if err != nil {
+		return 0, false, err
+	}
+	defer view.close()
+	if versions == 0 {
+		h := newHasher()
+		err = h.addAll(view.forLookups, Revision{}, s.Compacted(), rev)
+		return h.sum, true, err
+	}
+	view.windowVersions = versions
+	sum, err = view.hash(s.Compacted(), rev)
+	return sum, view.forLookups.steps > 0, err
+}
