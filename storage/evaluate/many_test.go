@@ -222,15 +222,16 @@ func TestUncountedBulkDeleteTakesNoRevision(t *testing.T) {
 // A range delete becomes a bulk delete if its scan is long, even if the scan finds only tombstones.
 func TestLongScanMakesBulkDelete(t *testing.T) {
 	const longScan = 17 * 1024
-	rig := newEvalRig(t)
-	rig.putMany()
-	rig.apply()
-	rig.entry(&evaluate.DeleteRange{Key: []byte("k"), End: []byte("l")})
-	rig.apply()
-	rig.maxListedKeys = 100
 	for rows, wantBulk := range map[int]bool{longScan - 1: false, longScan: true} {
 		del := &evaluate.DeleteRange{Key: []byte("k"), End: fmt.Appendf(nil, "k%05d", rows)}
 		for _, op := range []evaluate.Op{del, &evaluate.Txn{Success: []evaluate.Op{del, put("x", "1")}}} {
+			// Only the first scan walks the tombstones, so each case needs a store of its own.
+			rig := newEvalRig(t)
+			rig.putMany()
+			rig.apply()
+			rig.entry(&evaluate.DeleteRange{Key: []byte("k"), End: []byte("l")})
+			rig.apply()
+			rig.maxListedKeys = 100
 			_, errs := rig.entry(op)
 			if wantBulk {
 				require.ErrorAs(t, errs[0], new(*evaluate.UncountedError), "%T over %d rows", op, rows)
