@@ -11,14 +11,14 @@ import (
 )
 
 // Every kube-apiserver counts the events once a minute, and a scan of ten million keys takes seconds. So once a large
-// prefix has been counted, the store keeps the count current as it applies changes.
+// span has been counted, the store keeps the count current as it applies changes.
 
 const (
 	// minRunningKeys is the number of keys below which a scan is cheap enough.
 	minRunningKeys = 2048
-	// maxRunningCounts limits the prefixes of one store, because each applied change is compared with all of them.
+	// maxRunningCounts limits the spans of one store, because each applied change is compared with all of them.
 	maxRunningCounts = 16
-	// maxCountSteps limits the changes that a running count remembers. Half of them must outlast a scan of the prefix.
+	// maxCountSteps limits the changes that a running count remembers. Half of them must outlast a scan of the span.
 	maxCountSteps = 1 << 17
 )
 
@@ -137,7 +137,7 @@ func (rc *runningCounts) get(span Span, rev int64) (int64, bool) {
 // put receives the result of a scan. If the store has changed during a span's first scan, it takes a second one to
 // learn the count. REQUIRES: all changes up to rev are applied.
 func (rc *runningCounts) put(span Span, rev, n int64) {
-	if n < minRunningKeys || !span.isPrefix() || 2*len(span.Key) > maxCountKeyBytes {
+	if n < minRunningKeys || isRestOfList(span) || len(span.Key)+len(span.End) > maxCountKeyBytes {
 		return
 	}
 	rc.mu.Lock()
@@ -152,3 +152,7 @@ func (rc *runningCounts) put(span Span, rev, n int64) {
 		c.hasBase = true
 	}
 }
+
+// isRestOfList reports whether a span starts directly after a key, as the later pages of a list do. Such a span is not
+// asked for again.
+func isRestOfList(span Span) bool { return len(span.Key) > 1 && span.Key[len(span.Key)-1] == 0 }

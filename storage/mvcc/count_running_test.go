@@ -1,6 +1,7 @@
 package mvcc_test
 
 import (
+	"context"
 	"math/rand/v2"
 	"testing"
 
@@ -65,4 +66,47 @@ func TestRunningCount(t *testing.T) {
 		}
 	}
 	require.Greater(t, known, 160)
+}
+
+// A span that is no prefix, and lies in several stores, is counted without a scan from the second time on.
+func TestRunningCountsOfSegments(t *testing.T) {
+	const keys = 3000
+	for _, isMerged := range []bool{false, true} {
+		db, _ := openMem(t)
+		var segments []mvcc.Segment
+		for i := range int64(2) {
+			s := gapStore{Store: openStore(t, db, mvcc.GroupID(i+1)), t: t}
+			s.EnableRunningCounts()
+			s.put(i*10000, i*10000+keys)
+			seg := mvcc.Segment{Store: s.Store, Span: mvcc.Span{Key: numberedKey(i * 10000), End: numberedKey(i*10000 + 9000)}}
+			if isMerged {
+				seg.Span = mvcc.Span{Key: []byte{0}}
+				seg.Owns = func([]byte) bool { return true }
+			}
+			segments = append(segments, seg)
+		}
+		count := func(ctx context.Context, rev int64, skip int) int64 {
+			sc, err := mvcc.ScanSegments(ctx, segments, rev)
+			require.NoError(t, err)
+			for range skip {
+				require.True(t, sc.Next())
+			}
+			n, err := sc.CountRest()
+			require.NoError(t, err)
+			require.False(t, sc.Next())
+			require.NoError(t, sc.Close())
+			return n
+		}
+		require.EqualValues(t, 2*keys-5, count(t.Context(), 2, 5))
+		gapStore{Store: segments[0].Store, t: t}.delete(0, 7)
+		gapStore{Store: segments[1].Store, t: t}.put(18000, 18002)
+		// A scan of all keys would notice that its context is done.
+		done, cancel := context.WithCancel(t.Context())
+		cancel()
+		for _, skip := range []int{0, 1, 10} {
+			require.EqualValues(t, 2*keys-skip, count(done, 2, skip))
+			require.EqualValues(t, 2*keys-5-skip, count(done, 3, skip))
+		}
+		require.EqualValues(t, 2*keys-5, count(t.Context(), mvcc.Latest, 0))
+	}
 }

@@ -36,7 +36,7 @@
 //	gaps.go             the cache of key ranges that hold only the rows of deleted keys
 //	gap_list.go         a sorted list of such gaps
 //	count.go            cached key counts for paged lists
-//	count_running.go    key counts of large prefixes, kept current as changes are applied
+//	count_running.go    key counts of large spans, kept current as changes are applied
 //	changes.go          events in revision order, and the check that a change was applied
 //	walk.go             the iterator over the revision indexes of one or more stores
 //	summary.go          summaries of the revision index, with which a walk skips the changes of other keys

@@ -1,6 +1,7 @@
 package mvcc_test
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -302,5 +303,30 @@ func TestGapsAreBounded(t *testing.T) {
 		require.Len(t, keys, 1100)
 		require.Positive(t, s.NumGaps())
 		require.LessOrEqual(t, s.NumGaps(), 1024)
+	}
+}
+
+// expiringContext is done after some checks.
+type expiringContext struct {
+	context.Context //nolint:containedctx // It is a context.
+	checksLeft      int
+}
+
+func (c *expiringContext) Err() error {
+	if c.checksLeft--; c.checksLeft < 0 {
+		return context.DeadlineExceeded
+	}
+	return nil
+}
+
+func TestLongGapIsNotedInParts(t *testing.T) {
+	s := newGapStore(t)
+	s.delete(0, 30000)
+	for _, want := range []error{context.DeadlineExceeded, nil} {
+		sc, err := s.Scan(&expiringContext{t.Context(), 20}, mvcc.Span{}, mvcc.Latest)
+		require.NoError(t, err)
+		require.False(t, sc.Next())
+		require.ErrorIs(t, sc.Err(), want)
+		require.NoError(t, sc.Close())
 	}
 }

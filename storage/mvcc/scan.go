@@ -67,6 +67,11 @@ type Scanner struct {
 	steps int
 	// reportsProgress makes the scan increment [Store.WorkDone] once every stepsPerCheck rows.
 	reportsProgress bool
+	// keysPassed is the number of keys that the scan has found in the current key range.
+	keysPassed int64
+	// hasManySegments is set if the caller's span has several key ranges. No single store then knows its count, so
+	// CountRest uses the running count of each range.
+	hasManySegments bool
 
 	key []byte
 	rev Revision
@@ -115,7 +120,7 @@ func ScanSegments(ctx context.Context, segments []Segment, rev int64) (*Scanner,
 	if len(segments) > 0 && segments[0].Owns != nil {
 		return scanMerged(ctx, segments, rev)
 	}
-	sc := &Scanner{ctx: ctx, main: rev, rest: make([]openSegment, 0, len(segments))}
+	sc := &Scanner{ctx: ctx, main: rev, rest: make([]openSegment, 0, len(segments)), hasManySegments: len(segments) > 1}
 	for _, seg := range segments {
 		open, err := seg.Store.openSegment(seg.Span, rev)
 		if err != nil {
@@ -183,11 +188,15 @@ func (sc *Scanner) nextInSegment() bool {
 		}
 		live, moved := sc.seekVisible()
 		if live {
+			sc.keysPassed++
 			sc.passKey()
 			return sc.err == nil
 		}
 		if !moved {
 			break
+		}
+		if sc.steps%maxStretchKeys == 0 {
+			sc.passKey()
 		}
 	}
 	sc.fail(sc.it.Error())
@@ -208,6 +217,7 @@ func (sc *Scanner) nextSegment() {
 	}
 	sc.openSegment, sc.rest = sc.rest[0], sc.rest[1:]
 	sc.started = false
+	sc.keysPassed = 0
 }
 
 // seekVisible moves the iterator past versions that are newer than the scan's revision, and sets sc.key to the
@@ -319,11 +329,37 @@ func (sc *Scanner) KV(keysOnly bool) (*mvccpb.KeyValue, error) {
 
 // CountRest implements Cursor.
 func (sc *Scanner) CountRest() (int64, error) {
+	if sc.merge != nil {
+		return sc.countMerged()
+	}
 	var n int64
-	for sc.Next() {
-		n++
+	for !sc.done && sc.err == nil {
+		if sc.it != nil {
+			n += sc.countInSegment()
+		}
+		if sc.err == nil {
+			sc.nextSegment()
+		}
 	}
 	return n, sc.err
+}
+
+// countInSegment counts the remaining keys of the current key range.
+func (sc *Scanner) countInSegment() int64 {
+	before := sc.keysPassed
+	usesRunningCount := sc.hasManySegments && sc.main != Latest && sc.store.keepsCounts.Load()
+	if usesRunningCount {
+		if total, ok := sc.store.running.get(sc.span, sc.main); ok {
+			return total - before
+		}
+	}
+	for more := true; more; {
+		more = sc.nextInSegment()
+	}
+	if usesRunningCount && sc.err == nil {
+		sc.store.running.put(sc.span, sc.main, sc.keysPassed)
+	}
+	return sc.keysPassed - before
 }
 
 // Err implements Cursor.

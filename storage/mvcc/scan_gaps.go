@@ -1,5 +1,8 @@
 package mvcc
 
+// maxStretchKeys ends a stretch early. A very long gap is then noted in parts, even if no scan gets through it in time.
+const maxStretchKeys = 16 * stepsPerCheck
+
 // stretch is the part of a scan since its last key, or since its last jump over a gap (see gaps.go).
 type stretch struct {
 	// start is the least user key of the stretch. rowsBefore is what the iterator had walked by then.
@@ -60,7 +63,7 @@ func (sc *Scanner) jump(next []byte) bool {
 	return sc.it.SeekGE(sc.seekBuf)
 }
 
-// passKey ends the stretch at the current key, which exists, and begins a new one.
+// passKey ends the stretch before the current key, and begins a new one after it.
 func (sc *Scanner) passKey() {
 	st := &sc.stretch
 	st.rowsBefore = sc.endStretch(sc.key, false)

@@ -21,6 +21,7 @@ func scanMerged(ctx context.Context, segments []Segment, rev int64) (*Scanner, e
 			_ = m.close()
 			return nil, err
 		}
+		part.hasManySegments = true
 		m.parts = append(m.parts, part)
 	}
 	return &Scanner{merge: m, ctx: ctx, main: rev}, nil
@@ -50,6 +51,21 @@ func (sc *Scanner) nextMerged() bool {
 	sc.rev = least.rev
 	sc.headRow = least.headRow
 	return true
+}
+
+// countMerged counts the remaining keys of all parts.
+func (sc *Scanner) countMerged() (n int64, err error) {
+	m := sc.merge
+	for i := 0; i < len(m.parts) && sc.err == nil; i++ {
+		part := m.parts[i]
+		if m.current != nil && part != m.current && !part.done {
+			n++ // The part is at a key that the merge has not returned yet.
+		}
+		var rest int64
+		rest, sc.err = part.CountRest()
+		n += rest
+	}
+	return n, sc.err
 }
 
 func (m *scanMerge) close() (err error) {
