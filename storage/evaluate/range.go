@@ -471,7 +471,13 @@ func sortKVs(kvs []*mvccpb.KeyValue, r *Range) {
 		up := by
 		by = func(a, b *mvccpb.KeyValue) int { return up(b, a) }
 	}
-	slices.SortStableFunc(kvs, by)
+	// Ties stay in key order. A stable sort would be much slower.
+	slices.SortFunc(kvs, func(a, b *mvccpb.KeyValue) int {
+		if c := by(a, b); c != 0 {
+			return c
+		}
+		return bytes.Compare(a.Key, b.Key)
+	})
 }
 
 type repeatKey struct{}

@@ -13,7 +13,7 @@ import (
 )
 
 // A sorted or filtered range is streamed in two passes. The first selects and sorts the keys, without their values. The
-// second reads one value at a time.
+// second reads one value at a time, if the answer has values.
 
 // errCompactedMidway does not wrap mvcc.ErrCompacted, which would make the caller repeat a read that has sent keys.
 var errCompactedMidway = errors.New("evaluate: the revision of a sorted or filtered list was compacted while it was sent; list again")
@@ -25,10 +25,22 @@ type selectedKey struct {
 	rank int64
 	// maxBytes is the key's share of Extent.Bytes.
 	maxBytes int64
+	// head is set if the answer has no values. The key is then not read again.
+	head *mvcc.Head
 }
 
-// selectedKeyOverhead is the memory of a selectedKey beside its key, in a slice that is growing.
-const selectedKeyOverhead = 96
+// selectedKeyOverhead is the memory of a selectedKey beside its key and head, in a slice that is growing.
+const selectedKeyOverhead = 112
+
+// headBytes is the memory of a mvcc.Head.
+const headBytes = 32
+
+func (k *selectedKey) footprint() int {
+	if k.head != nil {
+		return selectedKeyOverhead + len(k.key) + headBytes
+	}
+	return selectedKeyOverhead + len(k.key)
+}
 
 // isSorted reports whether the answer is not in the order of the keys. If the target is not the key, etcd sorts even if
 // no order is given.
@@ -49,9 +61,16 @@ func streamSelected(ctx context.Context, src source, head int64, r *Range, w *Wa
 	if err != nil {
 		return res, err
 	}
+	var bare mvccpb.KeyValue
 	for i, k := range keys {
-		Yield(i)
-		kv, err := getKey(ctx, src, k.key, r.KeysOnly)
+		yieldIn(int64(i), r.KeysOnly)
+		kv := &bare
+		if h := k.head; h != nil {
+			bare = mvccpb.KeyValue{Key: k.key, CreateRevision: h.Create, ModRevision: h.Mod, Version: h.Version, Lease: h.Lease}
+			err = ctx.Err()
+		} else {
+			kv, err = src.get(k.key)
+		}
 		if errors.Is(err, mvcc.ErrCompacted) || (err == nil && kv == nil) {
 			err = errCompactedMidway
 		}
@@ -75,18 +94,21 @@ func selectKeys(ctx context.Context, src source, r *Range) (keys []selectedKey, 
 	var used footprint
 	sortAndLimit := func() {
 		slices.SortFunc(keys, func(a, b selectedKey) int {
-			return cmp.Or(cmp.Compare(a.rank, b.rank), bytes.Compare(a.key, b.key))
+			if a.rank != b.rank {
+				return cmp.Compare(a.rank, b.rank)
+			}
+			return bytes.Compare(a.key, b.key)
 		})
 		if r.Limit > 0 && int64(len(keys)) > r.Limit {
 			for _, k := range keys[r.Limit:] {
-				used -= footprint(selectedKeyOverhead + len(k.key))
+				used -= footprint(k.footprint())
 			}
 			keys = keys[:r.Limit]
 		}
 	}
 	var kv mvccpb.KeyValue
 	for ; cur.Next(); e.Count++ {
-		Yield(int(e.Count))
+		yieldIn(e.Count, true)
 		if err := cur.BorrowKV(&kv, true); err != nil {
 			return nil, e, err
 		}
@@ -94,10 +116,14 @@ func selectKeys(ctx context.Context, src source, r *Range) (keys []selectedKey, 
 			e.Filtered++
 			continue
 		}
-		if err := used.grow(ctx, selectedKeyOverhead+len(kv.Key)); err != nil {
+		k := selectedKey{key: bytes.Clone(kv.Key), rank: rankOf(r, &kv, e.Count), maxBytes: maxFieldBytes(cur, &kv, r.KeysOnly)}
+		if r.KeysOnly {
+			k.head = &mvcc.Head{Mod: kv.ModRevision, Create: kv.CreateRevision, Version: kv.Version, Lease: kv.Lease}
+		}
+		if err := used.grow(ctx, k.footprint()); err != nil {
 			return nil, e, err
 		}
-		keys = append(keys, selectedKey{bytes.Clone(kv.Key), rankOf(r, &kv, e.Count), maxFieldBytes(cur, &kv, r.KeysOnly)})
+		keys = append(keys, k)
 		if r.Limit > 0 && int64(len(keys))/2 > r.Limit {
 			sortAndLimit()
 		}
