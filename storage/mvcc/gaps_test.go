@@ -128,6 +128,26 @@ func TestAscendingPutsKeepGap(t *testing.T) {
 	}
 }
 
+func TestHeadRowIsDeletedOnce(t *testing.T) {
+	s := newGapStore(t)
+	for range 50 {
+		s.put(1, 2)
+		s.delete(1, 2)
+	}
+	s.put(1, 2)
+	_, rows := s.list(mvcc.Latest)
+	require.Less(t, rows, 10)
+
+	commit(t, s.Store, func(e *mvcc.Effects, _ int64) {
+		e.Put(0, numberedKey(1), mvcc.Head{Create: 2, Version: 2}, 0, make([]byte, engine.MinBlobValueBytes))
+	})
+	s.delete(1, 2)
+	s.compact()
+	for _, row := range dump(t, s.db, mvcc.CoreGroup) {
+		require.NotContains(t, row.key, "k/00001", "a new head row must be deleted too")
+	}
+}
+
 func TestKeyWithManyVersions(t *testing.T) {
 	s := newGapStore(t)
 	for range 500 {
@@ -189,6 +209,13 @@ func TestPutDuringScanOfGap(t *testing.T) {
 			s.SetBeforeViewHook(func() { s.put(50, 51) })
 			scan()
 			s.SetBeforeViewHook(nil)
+		},
+		"written after the check": func(s gapStore, scan func()) {
+			s.NoteGapAround("k/", "k0", func() {
+				scan()
+				s.put(50, 51)
+			})
+			require.Equal(s.t, 2, s.NumGaps())
 		},
 		"compacted": func(s gapStore, scan func()) {
 			s.put(50, 51)

@@ -33,6 +33,13 @@ func (sc *Scanner) RowsWalked() int { return rowsWalked(sc.it) }
 // NumGaps returns the number of known gaps.
 func (s *Store) NumGaps() int { return len(s.gaps.known) }
 
+// NoteGapAround notes a gap, and calls fn after the check of the revision index.
+func (s *Store) NoteGapAround(start, end string, fn func()) {
+	s.gaps.beginNote(gap{start: start, end: end, since: s.Revision(), rows: 1000}, 0)
+	fn()
+	s.gaps.endNote(nil, true)
+}
+
 // AnnounceWrite does what Commit does before it writes.
 func (b *Batch) AnnounceWrite() error { return b.addIndex() }
 
