@@ -52,7 +52,7 @@
 // docs/architecture.md lists the functions that a put passes through.
 //
 // HTTP requests pass through http.go and gateway/serving/httpaccess, and reach gateway/serving/health, gateway/serving/pages or
-// gateway/serving/jsonapi. The JSON API and the Lock and Election services work as gRPC clients of this same server, through
+// gateway/serving/jsonapi. The JSON API and the Lock and Election services call this same server, through
 // gateway/internal/loopback. None of these subpackages imports package gateway.
 //
 // # Promises to clients

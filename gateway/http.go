@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/call"
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/service"
@@ -46,8 +47,8 @@ func (s *Server) initHTTP() {
 	checker.Install(s.clientPages)
 	if !cfg.DisableJSON {
 		s.clientPages.Handle(jsonapi.Path, s.claims.ClaimJSON(jsonapi.New(s.lifetime, jsonapi.Config{
-			Dial: s.loopback.Untrusted, MaxMessageBytes: cfg.MaxRequestBytes + recvOverhead, AllowsOrigin: s.access.AllowsOrigin, Logger: s.Log,
-			IsMemoryWanted: s.isMemoryWanted,
+			Conn: call.JSONConn{ClientConnInterface: s.loopback.Untrusted()}, MaxMessageBytes: cfg.MaxRequestBytes + recvOverhead,
+			AllowsOrigin: s.access.AllowsOrigin, Logger: s.Log, IsMemoryWanted: s.isMemoryWanted,
 		})))
 	}
 	s.http = pages.NewServer(http.HandlerFunc(s.serveHTTP))

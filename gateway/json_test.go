@@ -63,8 +63,8 @@ func TestJSONAfterClose(t *testing.T) {
 	s.Close()
 	code, _ := requestPage(s, http.MethodPost, "/v3/kv/put")
 	require.Equal(t, http.StatusServiceUnavailable, code)
-	_, err := (&locksvc.LockServer{Clients: locksvc.Clients{Loopback: s.loopback, Lifetime: s.lifetime}}).Unlock(t.Context(), nil)
-	require.Error(t, err)
+	_, err := (&locksvc.LockServer{Client: locksvc.NewClient(s.lifetime, s.loopback.Trusted())}).Unlock(t.Context(), nil)
+	require.ErrorContains(t, err, "server stopped")
 }
 
 // TestJSONHasTheClientsAddress checks that admission control sees a JSON client's real address, not the address

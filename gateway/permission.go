@@ -5,8 +5,8 @@ import (
 	"net/http"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/loopback"
 	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/users"
 	"github.com/pebbledash/pebbledash/storage/auth"
@@ -45,15 +45,10 @@ func (s *Server) Caller(r *http.Request) (Caller, error) {
 // logIn calls Authenticate over the loopback connection, so that the login passes admission control and is
 // counted in the metrics.
 func (s *Server) logIn(ctx context.Context, remoteAddr, name, password string) (string, error) {
-	conn, err := s.loopback.Trusted()
-	if err != nil {
-		return "", rpctypes.ErrGRPCStopped
-	}
 	// Attach the HTTP client's address, because admission control queues logins by address. Otherwise all HTTP clients
 	// would share the same queues, and one client could block the others with a flood of wrong passwords.
-	ctx, release := s.loopback.FromAddress(ctx, remoteAddr)
-	defer release()
-	resp, err := pb.NewAuthClient(conn).Authenticate(ctx, &pb.AuthenticateRequest{Name: name, Password: password})
+	ctx = loopback.FromAddress(ctx, remoteAddr)
+	resp, err := pb.NewAuthClient(s.loopback.Trusted()).Authenticate(ctx, &pb.AuthenticateRequest{Name: name, Password: password})
 	return resp.GetToken(), err
 }
 

@@ -47,7 +47,7 @@ func TestBasicLoginHasTheClientsAddress(t *testing.T) {
 		"[2001:db8::1]:1000": "2001:db8::1",
 		// A Unix socket client has no IP address. The server logs in for the client over an in-process connection, so
 		// the store sees that connection's address.
-		"@": "bufconn",
+		"@": "",
 	} {
 		r := httptest.NewRequestWithContext(ctx, http.MethodGet, "/", nil)
 		r.RemoteAddr = remote

@@ -45,8 +45,6 @@ const (
 	// 16 MiB.
 	streamWindow = 1 << 20
 	connWindow   = 4 << 20
-	// loopbackWindow is small, because no claim covers what waits in it for a slow client of the JSON API.
-	loopbackWindow = 64 << 10
 )
 
 // Server serves etcd's protocol from a Store. It builds the services, and connects them to the listeners.
@@ -67,10 +65,9 @@ type Server struct {
 	mux *connmux.Mux
 	// grpc serves clients.
 	grpc *transport.Server
-	// inner serves the calls that the server makes to itself. It has no limit on concurrent streams, so that calls
-	// waiting in etcd's Lock API cannot block other calls. This is safe, because each call stems from a client's
-	// request, and those requests are limited.
-	inner    *grpc.Server
+	// loopback serves the calls that the server makes to itself. It has no limit on concurrent calls, so that calls
+	// waiting in etcd's Lock API cannot block others. This is safe, because each call stems from a client's request, and
+	// those requests are limited.
 	loopback *loopback.Loopback
 	// destination is nil unless the member is a mirror.
 	destination *Destination
@@ -111,10 +108,6 @@ func New(cfg Config, store Store) *Server {
 		Position: store, ClusterID: self.ClusterID, MemberID: self.MemberID, Log: cfg.Logger, Clock: cfg.Clock,
 		Stopping: s.lifetime.Done(), Reserve: s.claims.Reserve, Lend: s.claims.Lend,
 	}
-	s.loopback = loopback.New(
-		func(l net.Listener) { s.background.Go(func() { _ = s.inner.Serve(l) }) },
-		grpc.WithUnaryInterceptor(call.InterceptJSONCall), grpc.WithStreamInterceptor(call.InterceptJSONStream),
-		grpc.WithStaticStreamWindowSize(loopbackWindow), grpc.WithStaticConnWindowSize(connWindow))
 	s.Users = newAuthority(&cfg, store, s.Stopping)
 	s.mux = connmux.New(connmux.Config{
 		MaxConnections: cfg.MaxConnections, MaxPending: cfg.MaxPendingConnections,
@@ -130,8 +123,10 @@ func New(cfg Config, store Store) *Server {
 	s.stalls = stall.NewMonitor(s.Log, s.Clock, s.metrics.stalledStreams)
 	s.interceptor = s.newInterceptor()
 	s.grpc = s.newGRPCServer()
-	s.inner = grpc.NewServer(append(s.options(loopback.Credentials()),
-		grpc.InTapHandle(s.interceptor.Tap), grpc.StaticStreamWindowSize(streamWindow))...)
+	s.loopback = loopback.New(loopback.Config{
+		Tap: s.interceptor.Tap, Unary: s.interceptor.Unary, Stream: s.interceptor.Stream,
+		Codec: s.codec, MaxMessageBytes: cfg.MaxRequestBytes + recvOverhead,
+	})
 	if cfg.Mirror != nil {
 		s.destination = s.newDestination()
 	}
@@ -176,7 +171,6 @@ func (s *Server) newInterceptor() *call.Interceptor {
 		Refusals: s.refusals,
 		Codec:    s.codec,
 		Stalls:   s.stalls,
-		Loopback: s.loopback,
 		// The KV service is built later, because it needs the interceptor.
 		ServeList: func(ctx context.Context, v admission.Visit, req any, handler grpc.UnaryHandler) (any, error) {
 			return s.kv.ServeList(ctx, v, req, handler)
@@ -221,7 +215,7 @@ func (s *Server) newGRPCServer() *transport.Server {
 	})
 }
 
-// options returns the options of the grpc-go servers, which serve only connections in memory.
+// options returns the options of a grpc-go server for connections in memory.
 func (s *Server) options(creds credentials.TransportCredentials) []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.Creds(creds),
@@ -307,7 +301,6 @@ func (s *Server) Close() {
 	_ = s.http.Close()
 	_ = s.ops.Close()
 	s.loopback.Close()
-	s.inner.Stop()
 	if s.destination != nil {
 		s.destination.server.Stop()
 	}
@@ -318,7 +311,6 @@ func (s *Server) beginStop() {
 	s.stopOnce.Do(func() {
 		s.health.Shutdown()
 		s.endLifetime()
-		s.loopback.Shutdown()
 		s.mux.Close()
 	})
 }

@@ -31,7 +31,7 @@ import (
 // registerServices builds the services, and registers them with all gRPC servers.
 func (s *Server) registerServices() {
 	s.resourceWatches = watchsvc.NewResourceWatches(s.cfg.Planes, s.store)
-	clients := locksvc.Clients{Loopback: s.loopback, Lifetime: s.lifetime}
+	self := locksvc.NewClient(s.lifetime, s.loopback.Trusted())
 	s.kv = s.newKVService()
 	s.history = &historysvc.Server{
 		Base: &s.Base, Store: s.store, Authors: s.cfg.Authors, StreamChunkBytes: s.cfg.StreamChunkBytes,
@@ -46,7 +46,7 @@ func (s *Server) registerServices() {
 	migration := s.newMigrationService()
 	watch := s.startWatchService()
 
-	servers := []grpc.ServiceRegistrar{s.grpc, s.inner}
+	servers := []grpc.ServiceRegistrar{s.grpc, s.loopback}
 	if s.destination != nil {
 		s.destination.migration = migration
 		servers = append(servers, s.destination.server)
@@ -59,8 +59,8 @@ func (s *Server) registerServices() {
 		memberpb.RegisterRepairsServer(g, &clustersvc.RepairsServer{Base: &s.Base, PermitRepair: s.cfg.PermitRepair})
 		pb.RegisterMaintenanceServer(g, maintenance)
 		pb.RegisterAuthServer(g, s.newAuthService())
-		lockpb.RegisterLockServer(g, &locksvc.LockServer{Clients: clients})
-		electionpb.RegisterElectionServer(g, &locksvc.ElectionServer{Clients: clients})
+		lockpb.RegisterLockServer(g, &locksvc.LockServer{Client: self})
+		electionpb.RegisterElectionServer(g, &locksvc.ElectionServer{Client: self, Claims: s.claims, Memory: s.memory, Stalls: s.stalls})
 		migrationpb.RegisterMigrationServer(g, migration)
 		migrationpb.RegisterStandbyServer(g, &migrationsvc.MirrorServer{Base: &s.Base, Mirror: s.cfg.Mirror})
 		backuppb.RegisterBackupServer(g, s.newBackupService())

@@ -104,19 +104,18 @@ func countJSONAnswer(ctx context.Context, m any) {
 	}
 }
 
-// InterceptJSONCall is the loopback client's interceptor of unary calls.
-func InterceptJSONCall(
-	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
-) error {
+// JSONConn is the connection of the JSON API. It counts each answer in the claim of its HTTP request ([Claims.ClaimJSON]).
+type JSONConn struct{ grpc.ClientConnInterface }
+
+// Invoke implements grpc.ClientConnInterface.
+func (c JSONConn) Invoke(ctx context.Context, method string, req, reply any, opts ...grpc.CallOption) error {
 	defer countJSONAnswer(ctx, reply)
-	return invoke(ctx, method, req, reply, cc, opts...)
+	return c.ClientConnInterface.Invoke(ctx, method, req, reply, opts...)
 }
 
-// InterceptJSONStream is the loopback client's interceptor of streams.
-func InterceptJSONStream(
-	ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption,
-) (grpc.ClientStream, error) {
-	stream, err := open(ctx, desc, cc, method, opts...)
+// NewStream implements grpc.ClientConnInterface.
+func (c JSONConn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	stream, err := c.ClientConnInterface.NewStream(ctx, desc, method, opts...)
 	if err != nil {
 		return nil, err
 	}

@@ -15,7 +15,6 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
 	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
-	"github.com/pebbledash/pebbledash/gateway/internal/loopback"
 	"github.com/pebbledash/pebbledash/gateway/internal/service"
 	"github.com/pebbledash/pebbledash/gateway/internal/stall"
 	"github.com/pebbledash/pebbledash/pkg/throttle"
@@ -36,7 +35,6 @@ type Config struct {
 	Refusals *RefusalLog
 	Codec    *grpccodec.Codec
 	Stalls   *stall.Monitor
-	Loopback *loopback.Loopback
 	// ServeList serves an admitted list, and takes over its seats.
 	ServeList func(ctx context.Context, v admission.Visit, req any, handler grpc.UnaryHandler) (any, error)
 	// CheckMethod, if set, returns an error while the member must not serve a method. It must not block.
@@ -87,7 +85,6 @@ func (in *Interceptor) Tap(ctx context.Context, info *tap.Info) (context.Context
 	if m == nil {
 		return ctx, nil // gRPC itself rejects the unknown method.
 	}
-	ctx = in.cfg.Loopback.RestorePeer(ctx, info.Header)
 	version := "unknown"
 	if vs := info.Header[rpctypes.MetadataClientAPIVersionKey]; len(vs) > 0 {
 		version = vs[0]

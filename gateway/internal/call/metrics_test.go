@@ -2,7 +2,6 @@ package call
 
 import (
 	"fmt"
-	"net"
 	"strings"
 	"testing"
 
@@ -14,14 +13,13 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/tap"
 
-	"github.com/pebbledash/pebbledash/gateway/internal/loopback"
 	"github.com/pebbledash/pebbledash/gateway/internal/service"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 func TestBadClientVersion(t *testing.T) {
 	reg := prometheus.NewRegistry()
-	in := NewInterceptor(new(service.Base), Config{Registerer: reg, Routes: route.CoreOnly(), Loopback: loopback.New(func(net.Listener) {})})
+	in := NewInterceptor(new(service.Base), Config{Registerer: reg, Routes: route.CoreOnly()})
 	in.AddMethods(map[string]grpc.ServiceInfo{pb.KV_ServiceDesc.ServiceName: {Methods: []grpc.MethodInfo{{Name: "Put"}}}})
 	tapWith := func(version string) error {
 		header := metadata.Pairs(rpctypes.MetadataClientAPIVersionKey, version)

@@ -31,6 +31,8 @@ func CopiesOf(ctx context.Context, req any) int {
 			return JSONCopies
 		case transport.Serves(ctx):
 			return CompressedCopies
+		case loopback.Serves(ctx):
+			return EncodedCopies
 		}
 	}
 	switch req.(type) {

@@ -1,6 +1,6 @@
 // Package jsonapi serves etcd's API as JSON below /v3/, over HTTP and WebSockets. As in etcd,
-// grpc-gateway turns each request into a gRPC call. Package gateway serves that call over a connection
-// in memory (gateway/internal/loopback).
+// grpc-gateway turns each request into a gRPC call. Package gateway serves that call within the process
+// (gateway/internal/loopback).
 //
 // # Invariants
 //

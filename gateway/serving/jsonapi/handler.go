@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/etcdserverpb/gw"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
@@ -37,8 +38,8 @@ var errTooLargeJSON = errors.New(status.Convert(rpctypes.ErrGRPCRequestTooLarge)
 
 // Config configures a Handler.
 type Config struct {
-	// Dial returns the connection to the gRPC server.
-	Dial func() (*grpc.ClientConn, error)
+	// Conn is the connection to the gRPC server.
+	Conn grpc.ClientConnInterface
 	// MaxMessageBytes is the size of the largest protobuf message that the server reads.
 	MaxMessageBytes int
 	// AllowsOrigin reports whether web pages of an origin may open WebSockets.
@@ -85,27 +86,24 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *Handler) build() (http.Handler, error) {
-	conn, err := h.cfg.Dial()
-	if err != nil {
-		return nil, err
-	}
 	mux := runtime.NewServeMux(runtime.WithMarshalerOption(runtime.MIMEWildcard, boundedMarshaler{&runtime.HTTPBodyMarshaler{
 		Marshaler: &runtime.JSONPb{
 			MarshalOptions:   protojson.MarshalOptions{UseProtoNames: true},
 			UnmarshalOptions: protojson.UnmarshalOptions{DiscardUnknown: true},
 		},
 	}}))
-	for _, register := range []func(context.Context, *runtime.ServeMux, *grpc.ClientConn) error{
-		gw.RegisterKVHandler,
-		gw.RegisterWatchHandler,
-		gw.RegisterLeaseHandler,
-		gw.RegisterClusterHandler,
-		gw.RegisterMaintenanceHandler,
-		gw.RegisterAuthHandler,
-		lockpb.RegisterLockHandler,
-		electionpb.RegisterElectionHandler,
+	conn := h.cfg.Conn
+	for _, err := range []error{
+		gw.RegisterKVHandlerClient(h.lifetime, mux, pb.NewKVClient(conn)),
+		gw.RegisterWatchHandlerClient(h.lifetime, mux, pb.NewWatchClient(conn)),
+		gw.RegisterLeaseHandlerClient(h.lifetime, mux, pb.NewLeaseClient(conn)),
+		gw.RegisterClusterHandlerClient(h.lifetime, mux, pb.NewClusterClient(conn)),
+		gw.RegisterMaintenanceHandlerClient(h.lifetime, mux, pb.NewMaintenanceClient(conn)),
+		gw.RegisterAuthHandlerClient(h.lifetime, mux, pb.NewAuthClient(conn)),
+		lockpb.RegisterLockHandlerClient(h.lifetime, mux, lockpb.NewLockClient(conn)),
+		electionpb.RegisterElectionHandlerClient(h.lifetime, mux, electionpb.NewElectionClient(conn)),
 	} {
-		if err := register(h.lifetime, mux, conn); err != nil {
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -52,7 +52,7 @@ type evictor struct {
 
 func (h *Handler) newEvictor(r *http.Request, setDeadline func(time.Time) error) *evictor {
 	e := &evictor{setDeadline: setDeadline}
-	if StreamsRequests(r) {
+	if StreamsRequests(r) || r.URL.Path == Path+"election/observe" {
 		e.isWanted = h.cfg.IsMemoryWanted
 	}
 	return e

@@ -5,54 +5,65 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/pebbledash/pebbledash/gateway/electionpb"
 )
 
-// failingTxn is a Txn whose commits fail with err.
-type failingTxn struct {
-	clientv3.Txn
-	err     error
-	commits int
+// failingKV is a KVClient whose transactions fail with err.
+type failingKV struct {
+	pb.KVClient
+	err  error
+	txns int
 }
 
-func (t *failingTxn) If(...clientv3.Cmp) clientv3.Txn { return t }
-
-func (t *failingTxn) Commit() (*clientv3.TxnResponse, error) {
-	t.commits++
-	return nil, t.err
+func (kv *failingKV) Txn(context.Context, *pb.TxnRequest, ...grpc.CallOption) (*pb.TxnResponse, error) {
+	kv.txns++
+	return nil, kv.err
 }
 
 // After a leader change, a transaction might have been applied. Only one that joins a queue may run twice.
 func TestOnlyJoinsAreRepeated(t *testing.T) {
-	join := clientv3.Compare(clientv3.CreateRevision("door/1"), "=", 0)
+	leader := &electionpb.LeaderKey{Key: []byte("door/1"), Rev: 5, Lease: 1}
+	join := func(s *ElectionServer) error {
+		_, _, err := s.Client.join(t.Context(), leader.Key, nil, nil)
+		return err
+	}
+	proclaim := func(s *ElectionServer) error {
+		_, err := s.proclaim(t.Context(), leader, nil)
+		return err
+	}
+	resign := func(s *ElectionServer) error {
+		_, err := s.resign(t.Context(), leader)
+		return err
+	}
 	for name, c := range map[string]struct {
-		conditions []clientv3.Cmp
-		err        error
-		commits    int
+		run  func(*ElectionServer) error
+		err  error
+		txns int
 	}{
-		"join":                {[]clientv3.Cmp{join}, rpctypes.ErrTimeoutDueToLeaderFail, maxJoinTries},
-		"join that times out": {[]clientv3.Cmp{join}, rpctypes.ErrTimeout, 1},
-		"proclaim":            {[]clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision("door/1"), "=", 5)}, rpctypes.ErrTimeoutDueToLeaderFail, 1},
-		"existing key":        {[]clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision("door/1"), ">", 0)}, rpctypes.ErrTimeoutDueToLeaderFail, 1},
-		"no condition":        {nil, rpctypes.ErrTimeoutDueToLeaderFail, 1},
+		"join":                {join, rpctypes.ErrGRPCTimeoutDueToLeaderFail, maxJoinTries},
+		"join that times out": {join, rpctypes.ErrGRPCTimeout, 1},
+		"proclaim":            {proclaim, rpctypes.ErrGRPCTimeoutDueToLeaderFail, 1},
+		"resign":              {resign, rpctypes.ErrGRPCTimeoutDueToLeaderFail, 1},
 	} {
-		inner := &failingTxn{err: c.err}
-		_, err := (&retryingTxn{Txn: inner}).If(c.conditions...).Commit()
-		require.ErrorIs(t, err, c.err, name)
-		require.Equal(t, c.commits, inner.commits, name)
+		kv := &failingKV{err: c.err}
+		require.ErrorIs(t, c.run(&ElectionServer{Client: &Client{kv: kv}}), c.err, name)
+		require.Equal(t, c.txns, kv.txns, name)
 	}
 }
 
 // A caller must be able to tell a temporary failure by its code. As in etcd, the other errors have none.
 func TestCallError(t *testing.T) {
 	for err, want := range map[error]codes.Code{
-		nil:                         codes.OK,
-		rpctypes.ErrNoLeader:        codes.Unavailable,
-		rpctypes.ErrTooManyRequests: codes.ResourceExhausted,
-		rpctypes.ErrLeaseNotFound:   codes.Unknown,
+		nil:                                    codes.OK,
+		rpctypes.ErrGRPCNoLeader:               codes.Unavailable,
+		rpctypes.ErrGRPCRequestTooManyRequests: codes.ResourceExhausted,
+		rpctypes.ErrGRPCLeaseNotFound:          codes.Unknown,
 	} {
 		require.Equal(t, want, status.Code(callError(t.Context(), err)), "%v", err)
 	}

@@ -28,8 +28,8 @@ import (
 // These are the measured sizes of idle streams and watches. They reserve nothing for events.
 const (
 	grpcStreamBytes = 12 << 10
-	// loopbackStreamBytes is for the watches of locks and elections. It includes a second goroutine.
-	loopbackStreamBytes = 28 << 10
+	// loopbackStreamBytes is for the watches of locks and elections. It includes the call that waits.
+	loopbackStreamBytes = 16 << 10
 	// jsonStreamBytes includes the HTTP connection, and both ends of the loopback call.
 	jsonStreamBytes = 64 << 10
 	// watchBytes does not include the watch's keys.
