@@ -51,9 +51,9 @@
 //
 // docs/architecture.md lists the functions that a put passes through.
 //
-// HTTP requests pass through http.go and gateway/serving/httpaccess, and reach gateway/serving/health, gateway/serving/pages or
-// gateway/serving/jsonapi. The JSON API and the Lock and Election services call this same server, through
-// gateway/internal/loopback. None of these subpackages imports package gateway.
+// HTTP requests pass through http.go and gateway/serving/httpaccess, and reach gateway/serving/health, gateway/serving/pages,
+// gateway/serving/scrape or gateway/serving/jsonapi. The JSON API and the Lock and Election services call this same server,
+// through gateway/internal/loopback. None of these subpackages imports package gateway.
 //
 // # Promises to clients
 //

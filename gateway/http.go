@@ -24,6 +24,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/serving/httpaccess"
 	"github.com/pebbledash/pebbledash/gateway/serving/jsonapi"
 	"github.com/pebbledash/pebbledash/gateway/serving/pages"
+	"github.com/pebbledash/pebbledash/gateway/serving/scrape"
 	"github.com/pebbledash/pebbledash/pkg/entrance"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
@@ -37,7 +38,7 @@ func (s *Server) initHTTP() {
 	checker := health.New(probeTarget{s}, cfg.Registerer, s.Log)
 	etcd := pages.Etcd{
 		ServerVersion: service.ServerVersion, ClusterVersion: service.ClusterVersion, StorageVersion: service.StorageVersion,
-		Metrics:   promhttp.InstrumentMetricHandler(cfg.Registerer, promhttp.HandlerFor(cfg.Gatherer, promhttp.HandlerOpts{})),
+		Metrics:   promhttp.InstrumentMetricHandler(cfg.Registerer, scrape.NewHandler(cfg.Gatherer)),
 		Status:    s.store.Status,
 		Profiling: cfg.Profiling,
 	}
