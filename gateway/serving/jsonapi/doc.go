@@ -7,6 +7,8 @@
 //  1. The user is identified only by a token. The client's certificate is never used for this.
 //  2. The size of each message is limited. The length of a stream of messages is not.
 //  3. A [Handler] is initialized lazily, on its first request.
+//  4. Requests, errors and responses are those of protojson, except for spaces. The usual ones take a shorter way
+//     (decode.go, encode.go).
 //
 // A [Handler] may serve requests concurrently.
 package jsonapi

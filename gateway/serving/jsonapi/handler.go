@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"io"
 	"log/slog"
 	"net/http"
 	"strings"
@@ -17,7 +16,6 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/pebbledash/pebbledash/gateway/electionpb"
 	"github.com/pebbledash/pebbledash/gateway/lockpb"
@@ -86,12 +84,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *Handler) build() (http.Handler, error) {
-	mux := runtime.NewServeMux(runtime.WithMarshalerOption(runtime.MIMEWildcard, boundedMarshaler{&runtime.HTTPBodyMarshaler{
-		Marshaler: &runtime.JSONPb{
-			MarshalOptions:   protojson.MarshalOptions{UseProtoNames: true},
-			UnmarshalOptions: protojson.UnmarshalOptions{DiscardUnknown: true},
-		},
-	}}))
+	mux := runtime.NewServeMux(runtime.WithMarshalerOption(runtime.MIMEWildcard, newMarshaler()))
 	conn := h.cfg.Conn
 	for _, err := range []error{
 		gw.RegisterKVHandlerClient(h.lifetime, mux, pb.NewKVClient(conn)),
@@ -110,7 +103,7 @@ func (h *Handler) build() (http.Handler, error) {
 	limit := jsonGrowth * int64(h.cfg.MaxMessageBytes)
 	return h.webSockets(limit, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		limitedRequest := *r // Change a copy of r, because net/http still needs the original r.Body.
-		limitedRequest.Body = &boundedBody{ReadCloser: r.Body, max: limit, remaining: limit, isStream: StreamsRequests(r)}
+		limitedRequest.Body = &boundedBody{ReadCloser: r.Body, max: limit, remaining: limit, length: r.ContentLength, isStream: StreamsRequests(r)}
 		mux.ServeHTTP(w, &limitedRequest)
 	})), nil
 }
@@ -118,42 +111,4 @@ func (h *Handler) build() (http.Handler, error) {
 // StreamsRequests reports whether r calls a method that takes a stream of requests.
 func StreamsRequests(r *http.Request) bool {
 	return r.URL.Path == Path+"watch" || r.URL.Path == Path+"lease/keepalive"
-}
-
-// boundedMarshaler limits the size of each message in a request body. The body itself may be an endless stream.
-type boundedMarshaler struct{ *runtime.HTTPBodyMarshaler }
-
-// NewDecoder implements runtime.Marshaler.
-func (m boundedMarshaler) NewDecoder(r io.Reader) runtime.Decoder {
-	d := m.HTTPBodyMarshaler.NewDecoder(r)
-	body, ok := r.(*boundedBody)
-	if !ok {
-		return d
-	}
-	return runtime.DecoderFunc(func(v any) error {
-		body.remaining = body.max
-		err := d.Decode(v)
-		if err != nil && body.isStream && !errors.Is(err, io.EOF) {
-			// As in etcd, the call stays open after a decoding error. Keep reading, to notice when the client leaves.
-			go func() { _, _ = io.Copy(io.Discard, body.ReadCloser) }()
-		}
-		return err
-	})
-}
-
-// boundedBody is a request body that fails when its byte budget is used up. It is not safe for concurrent use.
-type boundedBody struct {
-	io.ReadCloser
-	max, remaining int64
-	// isStream is set if the body holds a stream of requests.
-	isStream bool
-}
-
-func (b *boundedBody) Read(p []byte) (int, error) {
-	if b.remaining <= 0 {
-		return 0, errTooLargeJSON
-	}
-	n, err := b.ReadCloser.Read(p[:min(int64(len(p)), b.remaining)])
-	b.remaining -= int64(n)
-	return n, err
 }
