@@ -32,7 +32,7 @@ func TestResultsArePublished(t *testing.T) {
 		return paths
 	}
 
-	for _, mode := range append(slices.Sorted(maps.Keys(modes)), "grid", "kubemark", "ordinary", "mirror") {
+	for _, mode := range append(slices.Sorted(maps.Keys(modes)), "grid", "wide", "kubemark", "ordinary", "mirror") {
 		if use, ok := withoutResult[mode]; ok {
 			if !strings.Contains(read(use.page), use.words) {
 				t.Errorf("%s no longer uses the mode %s: publish a result, or delete the mode", use.page, mode)
