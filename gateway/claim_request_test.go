@@ -27,7 +27,7 @@ const (
 // Writes behind a hung disk count whatever their size and path, without seats, and also after their callers have left.
 func TestStormLeavesMemoryToOthers(t *testing.T) {
 	const budget = 8 << 20
-	for _, valueBytes := range []int{10_000, 500_000} {
+	for _, valueBytes := range []int{10_000, 50_000} {
 		t.Run(fmt.Sprint(valueBytes), func(t *testing.T) {
 			withEachPath(t, func(t *testing.T, choosePath func(*Server)) { //nolint:thelper // It is the body of a test.
 				r := newAsyncRig(t, Config{})
@@ -78,6 +78,48 @@ func TestStormLeavesMemoryToOthers(t *testing.T) {
 	}
 }
 
+// Large writes behind a hung disk wait at their sender, and other writes of the connection pass them. All succeed in the end.
+func TestBurstOfLargeWritesWaits(t *testing.T) {
+	const (
+		budget     = 8 << 20
+		valueBytes = 500_000
+		n          = 60
+	)
+	withEachPath(t, func(t *testing.T, choosePath func(*Server)) { //nolint:thelper // It is the body of a test.
+		r := newAsyncRig(t, Config{})
+		s, addr := serve(t, Config{RequestMemoryBytes: budget, RequestTimeout: time.Hour}, r.member, choosePath)
+		t.Cleanup(r.release)
+		kv := pb.NewKVClient(dial(t, addr))
+		ctx := testContext(t)
+		var writers sync.WaitGroup
+		put := func(key string, bytes int) {
+			writers.Go(func() {
+				_, err := kv.Put(ctx, &pb.PutRequest{Key: []byte(key), Value: make([]byte, bytes)})
+				assert.NoError(t, err)
+			})
+		}
+		awaitWrites := func(want int64) {
+			require.Eventually(t, func() bool { return r.numQueued(t)+int64(s.memory.NumWaiting()) == want }, time.Minute, time.Millisecond)
+		}
+		r.stuck.Store(true)
+		put(secretKey, 0)
+		require.Eventually(t, r.blocked.Load, time.Minute, time.Millisecond)
+		for range n {
+			put(stormKey, valueBytes)
+		}
+		awaitWrites(n)
+		numWaiting := s.memory.NumWaiting()
+		require.GreaterOrEqual(t, numWaiting, n-budget/2/valueBytes)
+		put(stormKey, 1000)
+		put(secretKey, valueBytes)
+		awaitWrites(n + 2)
+		require.Equal(t, numWaiting, s.memory.NumWaiting())
+		r.release()
+		writers.Wait()
+		awaitNoClaims(t, s)
+	})
+}
+
 // numQueued returns the number of writes that wait in the member's groups.
 func (r *asyncRig) numQueued(t *testing.T) int64 {
 	t.Helper()
@@ -110,15 +152,18 @@ func TestBackstop(t *testing.T) {
 	require.Eventually(t, func() bool { return numShrunk.Load() > 0 && shedBytes.Load() > 0 }, time.Minute, time.Millisecond)
 
 	large := &pb.PutRequest{Key: []byte(stormKey), Value: make([]byte, 1200<<10)}
-	_, err := r.Put(ctx, large)
-	require.ErrorIs(t, err, rpctypes.ErrGRPCRequestTooManyRequests)
-	_, err = r.Put(ctx, &pb.PutRequest{Key: []byte(secretKey), Value: make([]byte, 200_000)})
+	largeErr := make(chan error, 1)
+	go func() {
+		_, err := r.Put(ctx, large)
+		largeErr <- err
+	}()
+	require.Eventually(t, r.server.memory.HasWaitingUploads, time.Minute, time.Millisecond)
+	_, err := r.Put(ctx, &pb.PutRequest{Key: []byte(secretKey), Value: make([]byte, 200_000)})
 	require.NoError(t, err)
 
 	residentBytes.Store(limit / 4)
 	require.Eventually(t, func() bool { return r.server.memory.Pressure() == memory.PressureNone }, time.Minute, time.Millisecond)
-	_, err = r.Put(ctx, large)
-	require.NoError(t, err)
+	require.NoError(t, <-largeErr)
 }
 
 // sumOfMetric adds up the series of a metric that have all the given values of labels.

@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
@@ -74,8 +73,12 @@ func TestAnswerThatNeverFitsIsRefused(t *testing.T) {
 	_, err := r.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: claimKey(0), RangeEnd: claimKey(claimKeys), PrevKv: true})
 	require.ErrorIs(t, err, errAnswerTooLong)
 	defer hog(r.server, claimBudget, 0)()
-	_, err = r.Put(ctx, &pb.PutRequest{Key: claimKey(0), Value: make([]byte, 1<<20)})
-	require.ErrorIs(t, err, rpctypes.ErrGRPCRequestTooManyRequests)
+	putCtx, leave := context.WithCancel(ctx)
+	defer leave()
+	go func() { _, _ = r.Put(putCtx, &pb.PutRequest{Key: claimKey(0), Value: make([]byte, 1<<20)}) }()
+	require.Eventually(t, r.server.memory.HasWaitingUploads, time.Minute, time.Millisecond)
+	leave()
+	require.Eventually(t, func() bool { return r.server.memory.NumWaiting() == 0 }, time.Minute, time.Millisecond)
 	require.Equal(t, before, r.member.Revision())
 }
 

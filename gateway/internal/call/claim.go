@@ -62,6 +62,9 @@ const callBytes = 2 << 10
 func (c *Claim) CountRequest(key []byte, bytes int) bool {
 	flow := c.claims.FlowOf(key)
 	c.SetFlow(flow)
+	if upload := transport.TakeUpload(c.Context, bytes); upload != nil {
+		return upload.Complete(&c.request, flow, bytes+callBytes)
+	}
 	return c.request.Take(c.claims.budget, flow, bytes+callBytes)
 }
 

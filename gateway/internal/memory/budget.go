@@ -14,7 +14,6 @@ const (
 	kindSmall kind = iota
 	kindLarge
 	kindSpare
-	kindRequest
 	numKinds
 )
 
@@ -24,10 +23,13 @@ type Budget struct {
 	pressure   atomic.Int32
 
 	// mu guards the fields below, and the state of all claims and clients. No other lock is taken while it is held.
-	mu                sync.Mutex
-	usedBytes         [numKinds]int
-	waiting           [numKinds]list.List // of *waiter
-	requests, uploads pool
+	mu sync.Mutex
+	// usedBytes holds the sum of the claims of each kind.
+	usedBytes [numKinds]int
+	waiting   [numKinds]list.List // of *waiter
+	// requests holds the complete requests, uploads those that arrive, and heads the beginnings of those that wait.
+	requests, uploads, heads pool
+	waitingUploads           list.List // of *Upload
 	// releasedBytes counts what requests have freed since waiting claims last got a chance by that.
 	releasedBytes int
 	numRefused    int
@@ -50,6 +52,7 @@ func NewBudget(bytes int) *Budget {
 		totalBytes: bytes,
 		requests:   pool{maxBytes: bytes, flowBytes: map[uint64]int{}},
 		uploads:    pool{maxBytes: bytes / 2, flowBytes: map[uint64]int{}},
+		heads:      pool{maxBytes: bytes / 4 * 3, flowBytes: map[uint64]int{}},
 		light:      lightFlows{flowBytes: map[uint64]int{}},
 	}
 }
@@ -68,14 +71,14 @@ func (b *Budget) UsedBytes() (sum int) {
 	for _, bytes := range b.usedBytes {
 		sum += bytes
 	}
-	return sum + b.uploads.bytes
+	return sum + b.requests.bytes + b.uploads.bytes + b.heads.bytes
 }
 
-// NumWaiting returns the number of waiting claims.
+// NumWaiting returns the number of waiting claims and uploads.
 func (b *Budget) NumWaiting() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.numWaitingLocked()
+	return b.numWaitingLocked() + b.waitingUploads.Len()
 }
 
 func (b *Budget) numWaitingLocked() (n int) {
@@ -86,7 +89,11 @@ func (b *Budget) numWaitingLocked() (n int) {
 }
 
 // HasWaiters reports whether any claim waits.
-func (b *Budget) HasWaiters() bool { return b.NumWaiting() > 0 }
+func (b *Budget) HasWaiters() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.numWaitingLocked() > 0
+}
 
 // IsContended reports whether a claim waits, or uploads hold half of their pool.
 func (b *Budget) IsContended() bool {
@@ -111,7 +118,7 @@ func (b *Budget) isBelowCeilingLocked(c *Claim, k kind, bytes int) bool {
 	used := b.usedBytes
 	used[c.kind] -= c.heldBytes * c.copies
 	used[k] += bytes * c.copies
-	notSmall := used[kindLarge] + used[kindSpare] + used[kindRequest]
+	notSmall := used[kindLarge] + used[kindSpare] + b.requests.bytes
 	all := used[kindSmall] + notSmall
 	quarter := b.totalBytes - b.maxLargeBytes()
 	switch p := b.Pressure(); {
@@ -133,11 +140,11 @@ func (b *Budget) isBelowCeilingLocked(c *Claim, k kind, bytes int) bool {
 	}
 	// Requests may overdraw the budget whether they arrive before this claim or after it. Otherwise an answer would wait
 	// for the memory of its own request.
-	overdraft := min(used[kindRequest], quarter)
+	overdraft := min(b.requests.bytes, quarter)
 	return all-overdraft <= b.totalBytes && notSmall-overdraft <= b.maxLargeBytes()
 }
 
-// grantLocked serves the waiting claims that fit.
+// grantLocked serves the waiting claims and uploads that fit.
 func (b *Budget) grantLocked() {
 	if !b.mayGrant {
 		return
@@ -145,6 +152,7 @@ func (b *Budget) grantLocked() {
 	for k := range b.waiting {
 		b.grantKindLocked(kind(k))
 	}
+	b.grantUploadsLocked()
 	b.mayGrant = false
 }
 

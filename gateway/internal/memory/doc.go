@@ -12,6 +12,7 @@
 //	request  a request that arrives or runs                      the whole budget, together with large and spare
 //
 // kube-apiserver's answers and events are small claims. The last kind is a [Request]. Resources share it fairly.
+// A large request arrives as an [Upload], which waits while its resource holds much.
 //
 // Claims are estimates. So the gateway also measures the memory in use ([Usage]), and tells the Budget the [Pressure]. Near
 // the limit all ceilings fall, and then only small claims and the requests of resources that hold little are granted.
@@ -26,6 +27,7 @@
 //  5. Up to [FreeBytes], a claim costs nothing, never fails, and takes no lock.
 //  6. Only [Claim.Force] and [Claim.Resize] pass a ceiling at will. They account for memory that exists already.
 //  7. The small claims of a resource that holds little pass the ceilings and rule 4 (light.go).
+//  8. An upload that is admitted waits for no more memory. One that waits holds nothing that an admission needs.
 //
 // All methods may be called concurrently, except that a claim has only one wait at a time, and that a Request
 // belongs to one goroutine at a time.

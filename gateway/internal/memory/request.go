@@ -33,7 +33,7 @@ func (p *pool) add(flow uint64, bytes int) {
 // A Request is the memory of a request's own bytes. The zero value holds nothing. Its methods must not be called
 // concurrently. It keeps the budget and the flow of its first success.
 //
-// A request that does not fit is refused, because its bytes would take memory while it waits.
+// A request that does not fit is refused, because its bytes would take memory while it waits. An [Upload] can wait.
 type Request struct {
 	budget *Budget
 	pool   *pool
@@ -56,29 +56,32 @@ func (r *Request) grow(b *Budget, p *pool, flow uint64, bytes int) bool {
 	if bytes <= r.bytes {
 		return true
 	}
-	if r.bytes == 0 {
-		*r = Request{budget: b, pool: p, flow: flow}
+	if r.bytes > 0 {
+		b = r.budget
+		p = r.pool
+		flow = r.flow
 	}
-	b = r.budget
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if !b.admitLocked(r.pool, r.flow, bytes, bytes-r.bytes) {
+	if !b.admitLocked(p, flow, bytes, bytes-r.bytes) {
 		return false
 	}
-	r.pool.add(r.flow, bytes-r.bytes)
-	b.usedBytes[kindRequest] = b.requests.bytes
-	r.bytes = bytes
+	r.holdLocked(b, p, flow, bytes)
 	return true
 }
 
-// HasRoom reports whether [Request.Take] would succeed now. It saves receiving a request that would be refused.
-func (b *Budget) HasRoom(flow uint64, bytes int) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.admitLocked(&b.requests, flow, bytes, bytes)
+// holdLocked makes r hold the given bytes of p, instead of what it holds. b and p may be nil if bytes is 0.
+func (r *Request) holdLocked(b *Budget, p *pool, flow uint64, bytes int) {
+	if r.bytes > 0 {
+		r.pool.add(r.flow, -r.bytes)
+	}
+	*r = Request{budget: b, pool: p, flow: flow, bytes: bytes}
+	if bytes > 0 {
+		p.add(flow, bytes)
+	}
 }
 
-// HasUploadRoom is like HasRoom, for [Request.TakeUpload].
+// HasUploadRoom reports whether [Request.TakeUpload] would succeed now. It saves receiving a request that would be refused.
 func (b *Budget) HasUploadRoom(flow uint64, bytes int) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -107,7 +110,7 @@ func (b *Budget) fitsPoolLocked(p *pool, flow uint64, bytes, grown int) bool {
 		return poolBytes <= p.maxBytes+p.maxBytes/4
 	case poolBytes > bytes && flowBytes > flowFactor*(p.maxBytes-poolBytes):
 		return false // A request that is alone may exceed its share.
-	case p == &b.uploads:
+	case p != &b.requests:
 		return poolBytes <= b.totalBytes
 	}
 	return flowBytes <= b.MaxLightBytes() || poolBytes+b.usedBytes[kindLarge]+b.usedBytes[kindSpare] <= b.totalBytes
@@ -121,10 +124,8 @@ func (r *Request) Release() {
 	b := r.budget
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	r.pool.add(r.flow, -r.bytes)
-	b.usedBytes[kindRequest] = b.requests.bytes
 	b.releasedBytes += r.bytes
-	r.bytes = 0
+	r.holdLocked(nil, nil, 0, 0)
 	// Thousands of claims may wait, so look at them only when enough has been freed.
 	if b.releasedBytes >= FreeBytes || b.requests.bytes == 0 {
 		b.releasedBytes = 0

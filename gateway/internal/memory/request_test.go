@@ -45,7 +45,9 @@ func TestStormsLeaveRoomForRequests(t *testing.T) {
 func TestSuccessiveStormsLeaveRoomForShortRequests(t *testing.T) {
 	b := NewBudget(64 * mib)
 	for _, take := range []func(*Request, *Budget, uint64, int) bool{(*Request).TakeUpload, (*Request).Take} {
-		require.True(t, b.HasRoom(0, 8*mib), "uploads take nothing from complete requests")
+		var complete Request
+		require.True(t, complete.Take(b, 0, 8*mib), "uploads take nothing from complete requests")
+		complete.Release()
 		for flow := range uint64(20) {
 			for bytes := mib; bytes > 0; bytes /= 16 {
 				for take(new(Request), b, 1+flow, bytes) {

@@ -7,17 +7,19 @@ const MaxShort = 4 << 10
 
 // These limits apply to each connection. doc.go describes what happens when a limit is reached.
 const (
-	// streamWindow is the receive window of each stream. connWindow is that of the whole connection.
+	// headWindow is the receive window with which a stream begins. An upload that waits holds this much.
+	headWindow = defaultWindow
+	// streamWindow is the receive window of a stream whose handler reads much. connWindow is that of the whole connection.
 	streamWindow = 256 << 10
 	connWindow   = 4 << 20
 	// maxHeaderBlock limits the size of an encoded header block. maxHeaderList limits its size after decoding.
 	maxHeaderBlock = 64 << 10
 	maxHeaderList  = 64 << 10
-	// maxUploads limits the concurrent uploads. An upload is a request that is larger than a stream's window.
+	// maxUploads limits the concurrent uploads. An upload is a request that is larger than headWindow.
 	maxUploads = 64
 	// maxUploadBytes limits the total size of the active uploads. Further uploads must wait. The limit is below
 	// maxIncompleteBytes, to leave room for the data that waiting uploads have already sent.
-	maxUploadBytes = maxIncompleteBytes / 4 * 3
+	maxUploadBytes = maxIncompleteBytes / 2
 	// maxIncompleteBytes limits the total memory used by incomplete messages.
 	maxIncompleteBytes = 128 << 20
 	// shortReserve is extra memory, beyond maxIncompleteBytes, for messages that fit into one frame.

@@ -57,6 +57,10 @@ type Call struct {
 	expired         bool // the deadline has passed
 	// hasUploadSlot is set while the call is allowed to receive a large request. See the uploads type.
 	hasUploadSlot bool
+	// awaitsMemory is set while requestClaim waits to be admitted.
+	awaitsMemory bool
+	// isHeadHalfUsed is set if at most half of headWindow is left to the client, so that it will soon need more.
+	isHeadHalfUsed bool
 	// uploadBytes is the announced length of a large request.
 	uploadBytes int32
 	// headerSent is set once the server has begun to send the answer.
@@ -74,8 +78,8 @@ type Call struct {
 	prefix [messagePrefix]byte
 	// budget is conn.budget while the call waits for it or its answer is queued, and otherwise nil.
 	budget *budget
-	// requestClaim holds the memory of a request that is arriving or waits to start. It may be nil.
-	requestClaim *memory.Request
+	// requestClaim holds the memory of a request of more than one frame, until its handler counts it. It may be nil.
+	requestClaim *memory.Upload
 	// answerClaim holds the memory of a large answer. It may be nil.
 	answerClaim *memory.Claim
 	// budgetElem is the call's element in the list budget.waiting. It is nil unless the call is waiting for memory.

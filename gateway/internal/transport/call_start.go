@@ -18,7 +18,7 @@ func (c *conn) open(stream uint32, requestComplete bool) {
 		c.reset(stream, codeProtocol)
 		return
 	}
-	s := &Call{conn: c, id: stream, request: r, recvWindow: streamWindow, refusal: r.refusal}
+	s := &Call{conn: c, id: stream, request: r, recvWindow: headWindow, refusal: r.refusal}
 	s.call = s
 	s.base = r.base
 	c.newCalls = append(c.newCalls, s)
@@ -174,7 +174,6 @@ func (c *conn) beginLocked(s *Call) bool {
 // markRunningLocked marks the call as running, just before its handler starts.
 func (c *conn) markRunningLocked(s *Call) {
 	c.releaseRequestLocked(s)
-	s.releaseClaimLocked() // The handler counts the request from here on.
 	s.running = true
 	c.server.handlers.Add(1)
 }

@@ -127,7 +127,6 @@ func (c *conn) sendPreface() {
 	if n := c.server.cfg.MaxStreams; n > 0 {
 		b = appendSetting(b, settingMaxStreams, n)
 	}
-	b = appendSetting(b, settingInitialWindow, streamWindow)
 	b = appendSetting(b, settingMaxHeaderList, maxHeaderList)
 	setLength(b, at)
 	out.b = appendWindowUpdate(b, 0, connWindow-defaultWindow)
@@ -247,6 +246,7 @@ func (c *conn) handlerReturnedLocked(s *Call) {
 	// Nothing counts the request any more, and the answer may wait long for the client.
 	s.body = nil
 	s.onEnd = nil
+	s.releaseClaimLocked()
 	c.uncorkLocked(s)
 	c.server.handlers.Done()
 	if s.closed {

@@ -188,7 +188,7 @@ func randomSize() int {
 	case 1:
 		return minMaxFrame - 20 + rand.IntN(40)
 	case 2:
-		return streamWindow - 20 + rand.IntN(40)
+		return headWindow - 20 + rand.IntN(40)
 	case 3:
 		return 0
 	}

@@ -193,10 +193,10 @@ func TestUnfinishedMessages(t *testing.T) {
 	long := binary.BigEndian.AppendUint32([]byte{0}, 1<<20)
 	part := make([]byte, minMaxFrame)
 	var most int
-	for range 2 * maxIncompleteBytes / streamWindow {
+	for range 2 * maxIncompleteBytes / headWindow {
 		b, id := r.request(pathUnary, 0)
 		b = append(b, data(id, 0, long)...)
-		for range streamWindow/minMaxFrame - 1 {
+		for range headWindow / minMaxFrame {
 			b = append(b, data(id, 0, part)...)
 		}
 		_, err := r.write(b)

@@ -38,10 +38,12 @@ type incoming struct {
 	window int
 	// owedWindow counts the consumed bytes for which no WINDOW_UPDATE has been sent yet.
 	owedWindow int
+	// withheldWindow is added to the first WINDOW_UPDATE.
+	withheldWindow int
 }
 
 func (s *Call) openStream() {
-	in := &incoming{call: s, window: streamWindow}
+	in := &incoming{call: s, window: headWindow, withheldWindow: streamWindow - headWindow}
 	in.dataCond.L = &in.mu
 	s.incoming = in
 	s.drained = sync.NewCond(&s.conn.mu)
@@ -177,7 +179,9 @@ func (in *incoming) fill(shouldWait bool) error {
 
 // consumedLocked counts n bytes as consumed, and sends a WINDOW_UPDATE when one is due.
 func (in *incoming) consumedLocked(n int) {
-	if in.owedWindow += n; in.owedWindow >= streamWindow/4 && in.err == nil {
+	if in.owedWindow += n; in.owedWindow >= (streamWindow-in.withheldWindow)/4 && in.err == nil {
+		in.owedWindow += in.withheldWindow
+		in.withheldWindow = 0
 		in.window += in.owedWindow
 		in.call.conn.grant(in.call.id, in.owedWindow)
 		in.owedWindow = 0

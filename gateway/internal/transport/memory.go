@@ -2,6 +2,7 @@ package transport
 
 import (
 	"context"
+	"slices"
 
 	"google.golang.org/grpc"
 
@@ -54,21 +55,64 @@ func closeClaim(claim **memory.Claim) {
 	}
 }
 
-// claimRequestLocked reports whether there is memory for a request of the given size. The call keeps it until its handler
-// starts. received is the request's beginning.
-func (s *Call) claimRequestLocked(bytes int, received []byte) bool {
-	cfg := &s.conn.server.cfg
-	if cfg.Memory == nil || bytes <= minMaxFrame {
-		return true
+// TakeUpload returns the memory with which the request of a unary call has arrived, or nil. The caller must complete or
+// release it. Otherwise the call keeps it until its handler returns. bytes is the size of the request.
+func TakeUpload(ctx context.Context, bytes int) *memory.Upload {
+	if bytes+messagePrefix <= minMaxFrame {
+		return nil
 	}
-	if s.requestClaim == nil {
-		isPlain := len(received) > messagePrefix && received[0] == 0
-		if cfg.FlowOf != nil && isPlain && !cfg.Memory.HasRoom(cfg.FlowOf(s.Method(), received[messagePrefix:]), bytes) {
-			return false
+	s := callOf(ctx)
+	if s == nil {
+		return nil
+	}
+	s.conn.mu.Lock()
+	defer s.conn.mu.Unlock()
+	upload := s.requestClaim
+	s.requestClaim = nil
+	return upload
+}
+
+// minPeekBytes is how much of a request Config.FlowOf gets at least.
+const minPeekBytes = 512
+
+// claimRequestLocked asks for the memory of a request, of which s.body and p have arrived. It returns false if the request
+// can neither have it nor wait for it.
+func (s *Call) claimRequestLocked(p []byte, totalSize int) bool {
+	c := s.conn
+	cfg := &c.server.cfg
+	var flow uint64
+	if cfg.FlowOf != nil {
+		received := s.body
+		if len(received) < minPeekBytes {
+			received = slices.Concat(received, p[:min(len(p), minPeekBytes)])
 		}
-		s.requestClaim = new(memory.Request)
+		var start []byte
+		if received[0] == 0 { // The request is not compressed.
+			start = received[messagePrefix:]
+		}
+		flow = cfg.FlowOf(s.Method(), start)
 	}
-	return s.requestClaim.TakeUpload(cfg.Memory, s.conn.flow, bytes)
+	upload := new(memory.Upload)
+	isAdmitted, err := upload.Begin(cfg.Memory, c.flow, flow, totalSize, min(totalSize, headWindow), s.resumeUpload)
+	if err != nil {
+		return false
+	}
+	s.requestClaim = upload
+	s.awaitsMemory = !isAdmitted
+	return true
+}
+
+// resumeUpload lets a request continue that has waited for its memory.
+func (s *Call) resumeUpload() {
+	c := s.conn
+	c.mu.Lock()
+	s.awaitsMemory = false
+	if !s.closed && !s.requestComplete {
+		s.progressAt = c.server.ticks.Load()
+		c.uploads.askLocked(c, s)
+	}
+	c.mu.Unlock()
+	c.flushAsync()
 }
 
 func (s *Call) releaseClaimLocked() {

@@ -31,7 +31,7 @@ func actAtRandom(t *testing.T, seed uint64, waited map[string]bool) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(seed, 0))
 	w := newWindowClient(t, zeroAnswerConfig(runtime.Gosched))
-	upload := zeroAnswerRequest(askWrite, 1, streamWindow)
+	upload := zeroAnswerRequest(askWrite, 1, headWindow)
 	ids := w.startCalls(1, askRead, 0)
 	want := map[uint32]int{1: messagePrefix}
 	some := func() []uint32 {
@@ -56,7 +56,7 @@ func actAtRandom(t *testing.T, seed uint64, waited map[string]bool) {
 			for range rng.IntN(maxUploads) {
 				w.upload(upload[:100])
 			}
-			ids = append(ids, w.upload(upload[:streamWindow]))
+			ids = append(ids, w.upload(upload[:headWindow]))
 		case 6:
 			w.settle()
 		default:

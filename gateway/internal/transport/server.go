@@ -54,10 +54,10 @@ type Config struct {
 	Stream grpc.StreamServerInterceptor
 	// Memory, if set, limits the incomplete requests and the unread messages of all connections together.
 	Memory *memory.Budget
-	// FlowOf, if set, names the flow with which a complete request would share Memory. A request whose flow has no room is
-	// not received. FlowOf gets the beginning of the encoded request, and runs with the connection locked.
+	// FlowOf, if set, names the flow with which a complete request would share Memory. A request whose flow has no room
+	// waits. FlowOf gets the beginning of the encoded request, or nil, and runs with the connection locked.
 	FlowOf func(method string, start []byte) uint64
-	// ErrNoMemory is the status for a request that does not fit into Memory.
+	// ErrNoMemory is the status for a request that cannot wait for Memory, or has waited for WriteTimeout.
 	ErrNoMemory error
 	// Stalled, if set, is called for each call that is reset because its client has stopped reading or sending. The
 	// callback must not block.

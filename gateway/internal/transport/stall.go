@@ -35,9 +35,14 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 			idle = c.unreadForLocked(s, deliveredOffset, now)
 			underPressure = streamed > maxUnreadBytes
 			mayStay = s.incoming != nil && !s.ending // As in etcd, a client may pause a watch indefinitely.
+		case s.awaitsMemory && !s.requestComplete && s.neededWindow > 0:
+			if now-s.progressAt >= longTimeout {
+				s.endLocked(statusOf(c.server.cfg.ErrNoMemory))
+			}
 		case s.incoming == nil && !s.requestComplete && !s.ending && s.budgetElem == nil && s.uploadElem == nil:
 			idle = now - s.progressAt
-			underPressure = c.incompleteBytes > maxIncompleteBytes/2
+			underPressure = c.incompleteBytes > maxIncompleteBytes/2 ||
+				(idle >= shortTimeout && s.requestClaim != nil && c.server.cfg.Memory.HasWaitingUploads())
 			code = codeRefused
 			if idle >= uploadStallTicks {
 				c.uploads.releaseSlotLocked(c, s)

@@ -3,7 +3,6 @@ package transport
 import (
 	"container/list"
 	"encoding/binary"
-	"slices"
 )
 
 func (c *conn) handleData(stream uint32, flags byte, p []byte) error {
@@ -92,45 +91,19 @@ func (c *conn) collect(s *Call, p []byte) bool {
 		}
 		return false
 	}
-	if n > cap(s.body) && !c.growBody(s, p, length+messagePrefix) {
-		return false
+	totalSize := length + messagePrefix
+	hasProgress := n/minMaxFrame > len(s.body)/minMaxFrame
+	if hasProgress || n > cap(s.body) || totalSize-n >= s.recvWindow {
+		room := c.makeRoom(s, p, totalSize, hasProgress)
+		if room < 0 {
+			return false
+		}
+		if room > cap(s.body) {
+			s.body = append(make([]byte, 0, room), s.body...)
+		}
 	}
-	progress := n/minMaxFrame > len(s.body)/minMaxFrame
 	s.body = append(s.body, p...)
 	s.ownsBody = true
-	// Grant enough flow-control window for the rest of the message, plus one byte. A unary call allows only one
-	// message, and the extra byte lets us detect a client that tries to send a second.
-	need := length + messagePrefix + 1 - n
-	if !progress && need <= s.recvWindow {
-		return true
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if s.closed {
-		return false
-	}
-	if progress {
-		s.progressAt = c.server.ticks.Load()
-	}
-	if need > s.recvWindow {
-		s.neededWindow += need - s.recvWindow
-		s.recvWindow = need
-	}
-	if s.neededWindow == 0 {
-		return true
-	}
-	if !s.hasUploadSlot {
-		s.uploadBytes = int32(length)
-	}
-	// The request needs a larger flow-control window, which only a limited number of requests get at a time (see
-	// [uploads]).
-	switch u := &c.uploads; {
-	case s.hasUploadSlot, u.waiting.Len() == 0 && u.hasRoom(s):
-		u.grantLocked(c, s)
-	case s.uploadElem == nil && s.recvWindow-s.neededWindow <= streamWindow/2:
-		// The client has used up half of its initial window and will soon need more, so put the call in the queue.
-		s.uploadElem = u.waiting.PushBack(s)
-	}
 	return true
 }
 
@@ -144,67 +117,82 @@ func lengthOf(buffered, payload []byte) int {
 	return int(binary.BigEndian.Uint32(prefix[1:]))
 }
 
-// maxAllocRatio is how many bytes may be allocated for each byte received. It keeps a client from taking up memory just
-// by announcing a long message.
+// maxAllocRatio is how many bytes may be allocated without a claim for each byte received. It keeps a client from taking up
+// memory just by announcing a long message.
 const maxAllocRatio = 8
 
-// minPeekBytes is how much of a request Config.FlowOf gets at least.
-const minPeekBytes = 512
-
-// growBody grows s.body so that p can be appended. It returns false if the call has ended.
-func (c *conn) growBody(s *Call, p []byte, totalSize int) bool {
+// makeRoom obtains the memory and the flow-control window for a request, of which s.body and p have arrived. It returns the
+// capacity that s.body is to have, or -1 if the call has ended.
+func (c *conn) makeRoom(s *Call, p []byte, totalSize int, hasProgress bool) (room int) {
 	n := len(s.body) + len(p)
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	if s.closed {
-		c.mu.Unlock()
-		return false
+		return -1
 	}
-	if s.recvWindow < s.neededWindow { // The client has exceeded the granted window.
+	window := s.recvWindow - s.neededWindow
+	if window < 0 {
 		c.resetLocked(s.id, codeFlowControl)
-		c.mu.Unlock()
-		return false
+		return -1
+	}
+	// Grant enough flow-control window for the rest of the message, plus one byte. A unary call allows only one
+	// message, and the extra byte lets us detect a client that tries to send a second.
+	if need := totalSize + 1 - n; need > s.recvWindow {
+		s.neededWindow += need - s.recvWindow
+		s.recvWindow = need
+	}
+	s.isHeadHalfUsed = window <= headWindow/2
+	if !s.hasUploadSlot {
+		s.uploadBytes = int32(totalSize - messagePrefix)
+	}
+	// A request counts only after its first frame, so that announcing one takes no memory from others.
+	isUnclaimed := c.server.cfg.Memory != nil && totalSize > minMaxFrame && s.requestClaim == nil
+	if isUnclaimed && (n >= minMaxFrame || s.isHeadHalfUsed) {
+		isUnclaimed = false
+		if !s.claimRequestLocked(p, totalSize) {
+			s.refusal = statusOf(c.server.cfg.ErrNoMemory)
+			s.body = nil
+			if c.calls[s.id] == s {
+				s.refuseLocked()
+			}
+			return -1
+		}
+		hasProgress = true
+	}
+	if !s.awaitsMemory && (hasProgress || n > cap(s.body)) {
+		s.progressAt = c.server.ticks.Load()
+	}
+	if !isUnclaimed && !s.awaitsMemory {
+		c.uploads.askLocked(c, s)
+	}
+	if n <= cap(s.body) {
+		return cap(s.body)
 	}
 	// Allocate no more than the stream's flow-control window allows the client to send.
-	room := max(n, min(totalSize, maxAllocRatio*n, n+s.recvWindow-s.neededWindow))
-	grown := room - int(s.heldBytes)
+	room = min(totalSize, n+s.recvWindow-s.neededWindow)
+	if isUnclaimed {
+		room = min(room, minMaxFrame)
+	}
+	if s.requestClaim == nil {
+		room = min(room, maxAllocRatio*n)
+	}
+	room = max(room, n)
 	limit := maxIncompleteBytes
 	if totalSize <= minMaxFrame {
 		limit += shortReserve
 	}
+	grown := room - int(s.heldBytes)
 	if c.incompleteBytes+grown > limit {
 		c.resetLocked(s.id, codeEnhanceYourCalm)
-		c.mu.Unlock()
-		return false
-	}
-	received := s.body
-	if len(received) < minPeekBytes {
-		received = slices.Concat(received, p[:min(len(p), minPeekBytes)])
-	}
-	// After its first frame, a request counts with its whole size. Otherwise a crowd of beginnings could fill the memory,
-	// and none would be completed.
-	claimedBytes := room
-	if n >= minMaxFrame {
-		claimedBytes = totalSize
-	}
-	if !s.claimRequestLocked(claimedBytes, received) {
-		s.refusal = statusOf(c.server.cfg.ErrNoMemory)
-		s.body = nil
-		if c.calls[s.id] == s {
-			s.refuseLocked()
-		}
-		c.mu.Unlock()
-		return false
+		return -1
 	}
 	c.incompleteBytes += grown
 	s.heldBytes = int32(room)
-	s.progressAt = c.server.ticks.Load()
-	c.mu.Unlock()
-	s.body = append(make([]byte, 0, room), s.body...)
-	return true
+	return room
 }
 
 // uploads limits how many large requests a connection receives at once, to bound their memory. A request is large if it
-// exceeds its stream's flow-control window.
+// exceeds headWindow.
 type uploads struct {
 	// active counts the large requests that are allowed to upload now. bytes is the sum of their declared lengths.
 	active, bytes int
@@ -215,6 +203,17 @@ type uploads struct {
 // hasRoom reports whether call s can start uploading without exceeding the limits.
 func (u *uploads) hasRoom(s *Call) bool {
 	return u.active == 0 || (u.active < maxUploads && u.bytes+int(s.uploadBytes) <= maxUploadBytes)
+}
+
+// askLocked gives call s the flow-control window that it needs, or queues it for a slot. REQUIRES: s has its memory.
+func (u *uploads) askLocked(c *conn, s *Call) {
+	switch {
+	case s.neededWindow == 0:
+	case s.hasUploadSlot, u.waiting.Len() == 0 && u.hasRoom(s):
+		u.grantLocked(c, s)
+	case s.uploadElem == nil && s.isHeadHalfUsed:
+		s.uploadElem = u.waiting.PushBack(s)
+	}
 }
 
 // grantLocked marks call s as an active upload, and grants the client enough flow-control window to send the rest of

@@ -20,7 +20,7 @@ func TestCanceledUploadsDoNotLeak(t *testing.T) {
 	r := dialRaw(t, srv, false)
 	begin := func() uint32 {
 		b, id := r.request(pathUnary, 0)
-		_, err := r.write(b, data(id, 0, binary.BigEndian.AppendUint32([]byte{0}, 2*streamWindow)), dataFrames(id, 0, make([]byte, streamWindow/2)))
+		_, err := r.write(b, data(id, 0, binary.BigEndian.AppendUint32([]byte{0}, 2*streamWindow)), dataFrames(id, 0, make([]byte, headWindow/2)))
 		require.NoError(t, err)
 		return id
 	}
@@ -55,7 +55,7 @@ func TestUploadBeyondWindowIsReset(t *testing.T) {
 	b, id := r.request(pathUnary, 0)
 	_, err := r.write(b, data(id, 0, large))
 	require.NoError(t, err)
-	for range streamWindow/minMaxFrame + 1 {
+	for range headWindow/minMaxFrame + 1 {
 		_, err := r.write(data(id, 0, make([]byte, minMaxFrame)))
 		require.NoError(t, err)
 	}
@@ -92,7 +92,7 @@ func TestPaddedUploads(t *testing.T) {
 	require.NoError(t, err)
 	sent := len(prefix)
 	padding := 0
-	for range 150 { // Use over half of the window, so that the call starts to wait for a larger window.
+	for range 40 { // Use over half of the window, so that the call starts to wait for a larger window.
 		p := make([]byte, 1+1000+200)
 		p[0] = 200
 		_, err = r.write(append(appendFrame(nil, len(p), frameData, flagPadded, id), p...))
@@ -102,7 +102,7 @@ func TestPaddedUploads(t *testing.T) {
 	}
 	_, err = r.write(appendReset(nil, first, codeCancel))
 	require.NoError(t, err)
-	window := streamWindow - sent - padding
+	window := headWindow - sent - padding
 	for need := size + messagePrefix - sent; window < need; {
 		kind, stream, b := r.next()
 		require.Equal(t, frameWindowUpdate, kind, "%d bytes are missing", need-window)

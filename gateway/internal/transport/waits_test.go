@@ -7,6 +7,7 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+	"slices"
 	"testing"
 	"time"
 
@@ -127,37 +128,76 @@ func TestSlowAnswersGiveWay(t *testing.T) {
 	require.Equal(t, map[string]int{endOK: 2, "INTERNAL_ERROR": 1}, w.awaitEnds(unread...))
 }
 
-// A request counts with its announced size only after its first frame. A request that finds no memory is refused, because it could not
-// wait without holding its first window.
+// A request counts with its announced size only after its first frame.
 func TestUploadsClaimWhatHasArrived(t *testing.T) {
 	budget := memory.NewBudget(4 * mib)
 	w := newWindowClient(t, claimingConfig(budget))
 	m := zeroAnswerRequest(askWrite, 1, mib)
 	for range 10 {
-		w.upload(m[:1000])
+		w.upload(m[:minMaxFrame-1])
 	}
 	w.settle()
-	require.Less(t, budget.UsedBytes(), mib)
-
-	require.True(t, new(memory.Request).TakeUpload(budget, 0, 4*mib-budget.UsedBytes()))
-	refused := w.upload(m[:streamWindow])
-	require.Equal(t, map[string]int{"8": 1}, w.awaitEnds(refused))
-	w.requireOK(w.startCalls(1, askWrite, 10)...)
+	require.Zero(t, budget.UsedBytes())
+	w.upload(m[:minMaxFrame])
+	require.Equal(t, len(m), budget.UsedBytes())
 }
 
-// Of a crowd of uploads, those that are admitted can be completed.
-func TestAdmittedUploadsHaveRoom(t *testing.T) {
-	w := newWindowClient(t, claimingConfig(memory.NewBudget(8*mib)))
+// A crowd of uploads that is ten times the memory arrives in turn. Short requests pass it.
+func TestUploadsWaitForMemory(t *testing.T) {
+	budget := memory.NewBudget(8 * mib)
+	w := newWindowClient(t, claimingConfig(budget))
 	m := zeroAnswerRequest(askWrite, 1, mib)
 	var ids []uint32
-	for range 30 {
-		ids = append(ids, w.upload(m[:minMaxFrame]))
+	for range 80 {
+		ids = append(ids, w.upload(m[:headWindow]))
 	}
-	require.Equal(t, map[string]int{"8": 27}, w.awaitEnds(ids[3:]...))
-	for _, id := range ids[:3] {
-		w.send(dataFrames(id, flagEndStream, m[minMaxFrame:]))
+	require.Equal(t, 78, budget.NumWaiting())
+	require.LessOrEqual(t, budget.UsedBytes(), budget.TotalBytes())
+	w.requireOK(w.startCalls(1, askWrite, 10)...)
+	medium := w.upload(zeroAnswerRequest(askWrite, 1, 50_000))
+	w.send(data(medium, flagEndStream, nil))
+	w.requireOK(medium)
+	w.cancel(ids[1], ids[40])
+	for _, id := range slices.Concat(ids[:1], ids[2:40], ids[41:]) {
+		w.waitFor("the upload did not get a turn", func() bool { return w.stateOf(id).granted >= len(m)-headWindow })
+		w.send(dataFrames(id, flagEndStream, m[headWindow:]))
+		w.requireOK(id)
 	}
-	w.requireOK(ids[:3]...)
+	require.Zero(t, budget.UsedBytes())
+}
+
+// An upload is refused if even its beginning finds no memory, or if it has waited for the long timeout.
+func TestUploadsThatCannotWait(t *testing.T) {
+	budget := memory.NewBudget(4 * mib)
+	w := newWindowClient(t, claimingConfig(budget))
+	var full memory.Request
+	require.True(t, full.TakeUpload(budget, 0, 4*mib))
+	m := zeroAnswerRequest(askWrite, 1, mib)
+	var ids []uint32
+	for range 50 {
+		ids = append(ids, w.upload(m[:headWindow]))
+	}
+	require.Equal(t, map[string]int{"8": 8}, w.awaitEnds(ids[42:]...))
+	w.advanceSeconds(59)
+	require.Equal(t, 42, budget.NumWaiting())
+	w.advanceSeconds(1)
+	require.Equal(t, map[string]int{"8": 50}, w.awaitEnds(ids...))
+	full.Release()
+	require.Zero(t, budget.UsedBytes())
+}
+
+// An upload that has its memory and stalls gives way to one that waits.
+func TestStalledUploadsGiveWay(t *testing.T) {
+	budget := memory.NewBudget(16 * mib)
+	w := newWindowClient(t, claimingConfig(budget))
+	require.True(t, new(memory.Request).Take(budget, 0, 3*mib))
+	m := zeroAnswerRequest(askWrite, 1, mib)
+	stalled := w.upload(m[:headWindow])
+	waiting := w.upload(m[:headWindow])
+	require.Equal(t, 1, budget.NumWaiting())
+	w.advanceSeconds(5)
+	require.Equal(t, map[string]int{"REFUSED_STREAM": 1}, w.awaitEnds(stalled))
+	w.waitFor("the upload did not get a turn", func() bool { return w.stateOf(waiting).granted > 0 })
 }
 
 // TestBurstOfWrites sends so many writes that the server drops some answers to save memory. Those calls must fail,
@@ -227,12 +267,12 @@ func TestStalledUploads(t *testing.T) {
 	for range 10 * maxUploads {
 		stalled = append(stalled, w.upload(m[:100]))
 	}
-	id := w.upload(m[:streamWindow])
+	id := w.upload(m[:headWindow])
 	w.settle()
 	require.Zero(t, w.stateOf(id).granted, "the upload has not waited")
 	w.advanceSeconds(2)
-	w.waitFor("the upload did not get a turn", func() bool { return w.stateOf(id).granted >= len(m)-streamWindow })
-	w.send(dataFrames(id, flagEndStream, m[streamWindow:]))
+	w.waitFor("the upload did not get a turn", func() bool { return w.stateOf(id).granted >= len(m)-headWindow })
+	w.send(dataFrames(id, flagEndStream, m[headWindow:]))
 	w.requireOK(id)
 	// A stalled upload can resume and finish at a slow pace.
 	for m = m[100:]; len(m) > 100_000; m = m[100_000:] {
@@ -268,7 +308,7 @@ func TestStalledUploadsGiveMemoryBack(t *testing.T) {
 func TestSecondMessage(t *testing.T) {
 	_, _, address := serve(t, Config{})
 	c := dial(t, address)
-	for _, size := range []int{1, 100_000, streamWindow - 9, mib} {
+	for _, size := range []int{1, 100_000, headWindow - 9, mib} {
 		s, err := c.NewStream(timeoutContext(t), &grpc.StreamDesc{ClientStreams: true}, pathUnary)
 		require.NoError(t, err)
 		for range 2 {
