@@ -2,9 +2,14 @@ package memory
 
 import "container/list"
 
-// uploadDivisor sets when uploads begin to wait: when their resource holds 1/uploadDivisor of what remains free. So a storm
-// of large writes holds a quarter of the budget. Its short writes pass, and the sequencer has room for three such members.
-const uploadDivisor = 3
+const (
+	// Uploads wait once their resource holds 1/uploadDivisor of what remains free. So a storm of large writes holds a quarter
+	// of the budget. Its short writes pass, and the sequencer has room for three such members.
+	uploadDivisor = 3
+	// maxTurnBytes takes the place of that quarter in a large budget. More would keep no disk busier, and would be refused by
+	// the queues for seats, or time out.
+	maxTurnBytes = 32 << 20
+)
 
 // An Upload is the memory of a request that is arriving, and whose sender can be made to wait. The zero value holds nothing.
 //
@@ -53,7 +58,10 @@ func (u *Upload) fitsLocked() bool {
 	arrivingBytes := b.uploads.flowBytes[u.sender]
 	flowBytes := b.requests.flowBytes[u.flow] + arrivingBytes
 	// The upload's own size is left out here. Otherwise shorter ones could pass it for ever.
-	hasTurn := flowBytes == 0 || uploadDivisor*flowBytes < b.totalBytes-b.requests.bytes-arrivingBytes
+	shareBytes := min((b.totalBytes-b.requests.bytes-arrivingBytes)/uploadDivisor, maxTurnBytes)
+	hasTurn := flowBytes == 0 || flowBytes < shareBytes
+	// Beside many other uploads, a sender has one at a time.
+	hasTurn = hasTurn && (arrivingBytes == 0 || b.uploads.bytes < maxTurnBytes)
 	return hasTurn && b.fitsPoolLocked(&b.uploads, u.sender, u.bytes, u.bytes) &&
 		b.fitsPoolLocked(&b.requests, u.flow, u.bytes, arrivingBytes+u.bytes)
 }

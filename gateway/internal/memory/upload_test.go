@@ -78,3 +78,15 @@ func TestUploadsThatLie(t *testing.T) {
 	require.False(t, (<-admitted).Complete(new(Request), 2, mib))
 	require.True(t, (<-admitted).Complete(new(Request), 1, mib))
 }
+
+// A large budget admits no more of a burst than the queues for seats can take.
+func TestBurstInLargeBudget(t *testing.T) {
+	for _, numSenders := range []uint64{1, 10} {
+		b := NewBudget(1024 * mib)
+		admitted := make(chan *Upload, 500)
+		for i := range uint64(500) {
+			begin(t, b, i%numSenders, 1, admitted)
+		}
+		require.Len(t, admitted, maxTurnBytes/mib)
+	}
+}
