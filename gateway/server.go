@@ -25,6 +25,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/gateway/internal/loopback"
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
+	"github.com/pebbledash/pebbledash/gateway/internal/request"
 	"github.com/pebbledash/pebbledash/gateway/internal/service"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/historysvc"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/kvsvc"
@@ -96,7 +97,8 @@ type Server struct {
 // New returns a server for an open store. Call Stop or Close, even if Serve was never called.
 func New(cfg Config, store Store) *Server {
 	cfg = cfg.withDefaults()
-	s := &Server{cfg: cfg, store: store, codec: new(grpccodec.Codec), health: health.NewServer()}
+	s := &Server{cfg: cfg, store: store, health: health.NewServer()}
+	s.codec = &grpccodec.Codec{MaxTotalTxnOps: request.MaxTotalOps(cfg.MaxTxnOps)}
 	s.lifetime, s.endLifetime = context.WithCancel(context.Background())
 	s.memory = memory.NewBudget(int(cfg.RequestMemoryBytes))
 	s.refusals = call.NewRefusalLog(cfg.Logger, cfg.Clock)

@@ -23,6 +23,8 @@ type WireMessage interface {
 type Codec struct {
 	Sent, Received atomic.Int64
 	Buffers        bufferpool.Pool
+	// MaxTotalTxnOps is the number of comparisons and operations beyond which a transaction is not decoded. 0 means no limit.
+	MaxTotalTxnOps int
 }
 
 var _ encoding.CodecV2 = (*Codec)(nil)
@@ -72,5 +74,5 @@ func (c *Codec) Unmarshal(data mem.BufferSlice, v any) error {
 	c.Received.Add(int64(data.Len()))
 	b := data.MaterializeToBuffer(&c.Buffers)
 	defer b.Free()
-	return proto.Unmarshal(b.ReadOnlyData(), m)
+	return c.unmarshal(b.ReadOnlyData(), m)
 }

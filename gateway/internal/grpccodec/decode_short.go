@@ -18,7 +18,7 @@ var errNeedsGoroutine = errors.New("gateway: the request is too large to decode 
 // DecodeShort decodes a Put, DeleteRange, Txn or Range request from b. The result may share memory with b. A Put
 // request is decoded into *put, which the caller provides. DecodeShort rejects any input that protobuf rejects, and may
 // also return errNeedsGoroutine.
-func DecodeShort(method string, b []byte, put *pb.PutRequest) (req any, err error) {
+func (c *Codec) DecodeShort(method string, b []byte, put *pb.PutRequest) (req any, err error) {
 	f := fieldDecoder{b: b}
 	switch method {
 	case pb.KV_Put_FullMethodName:
@@ -43,7 +43,7 @@ func DecodeShort(method string, b []byte, put *pb.PutRequest) (req any, err erro
 	if len(b) > MaxAsyncBytes {
 		return req, errNeedsGoroutine
 	}
-	return req, proto.Unmarshal(b, req.(proto.Message)) // Unmarshal resets the message first.
+	return req, c.unmarshal(b, req.(proto.Message)) // Unmarshal resets the message first.
 }
 
 // UnmarshalNoCopy implements transport.Config.DecodeNoCopy. It tries to decode b into v without copying, and reports

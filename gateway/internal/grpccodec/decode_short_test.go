@@ -15,7 +15,7 @@ func decodeBothWays(b []byte) (ours, theirs [4]proto.Message, errs [4][2]error) 
 	for i, method := range []string{
 		pb.KV_Put_FullMethodName, pb.KV_Range_FullMethodName, pb.KV_DeleteRange_FullMethodName, pb.KV_Txn_FullMethodName,
 	} {
-		req, err := DecodeShort(method, b, new(pb.PutRequest))
+		req, err := new(Codec).DecodeShort(method, b, new(pb.PutRequest))
 		ours[i] = req.(proto.Message)
 		errs[i][0] = err
 	}
@@ -67,8 +67,9 @@ func FuzzDecodeShort(f *testing.F) {
 func TestDecodeShort(t *testing.T) {
 	b, err := proto.Marshal(kvreq.KubeTxn("k", 7))
 	require.NoError(t, err)
+	c := new(Codec)
 	require.LessOrEqual(t, testing.AllocsPerRun(100, func() {
-		if _, err := DecodeShort(pb.KV_Txn_FullMethodName, b, nil); err != nil {
+		if _, err := c.DecodeShort(pb.KV_Txn_FullMethodName, b, nil); err != nil {
 			t.Error(err)
 		}
 	}), 1.)
@@ -91,6 +92,6 @@ func TestDecodeLong(t *testing.T) {
 	txn.Success = append(txn.Success, txn.Success[0])
 	b, err := proto.Marshal(txn)
 	require.NoError(t, err)
-	_, err = DecodeShort(pb.KV_Txn_FullMethodName, b, nil)
+	_, err = new(Codec).DecodeShort(pb.KV_Txn_FullMethodName, b, nil)
 	require.ErrorIs(t, err, errNeedsGoroutine)
 }

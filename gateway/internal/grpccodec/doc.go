@@ -3,7 +3,8 @@
 //
 // # Invariants
 //
-//  1. A message has the same content as with the generic protobuf code.
+//  1. A message has the same content as with the generic protobuf code, unless it is a transaction beyond the limits
+//     (decode_txn.go).
 //
 // A Codec may be used concurrently. A ListPart belongs to one goroutine.
 package grpccodec

@@ -11,6 +11,8 @@ const (
 	keyField        = 1
 	compareField    = 1
 	compareKeyField = 3
+	// failureField is the last field of a transaction.
+	failureField = 3
 	// nestedTxnField is the transaction in an operation.
 	nestedTxnField = 4
 )

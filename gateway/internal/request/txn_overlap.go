@@ -96,8 +96,7 @@ func checkOverlaps(ops []*pb.RequestOp) error {
 	if len(ops) <= smallTxn && !slices.ContainsFunc(ops, isTxn) {
 		return checkSmall(ops)
 	}
-	_, err := changesOf(ops)
-	return err
+	return new(changes).add(ops, 0)
 }
 
 // checkSmall is checkOverlaps for a short list without nested transactions. It compares all pairs, and
@@ -126,35 +125,37 @@ func checkSmall(ops []*pb.RequestOp) error {
 	return nil
 }
 
-// changesOf collects the puts and deletes in ops, and fails if they conflict. It takes O(n log n) time for each level
-// of nesting.
-func changesOf(ops []*pb.RequestOp) (changes, error) {
-	var all changes
+// add appends the puts and deletes in ops with the given owner, and fails if they conflict with each other. It takes O(n log n)
+// time for each level of nesting. All levels share the memory of c.
+func (c *changes) add(ops []*pb.RequestOp, owner int32) error {
+	numPuts := len(c.puts)
+	numDels := len(c.dels)
 	for i, op := range ops {
-		owner := int32(i)
 		switch u := op.Request.(type) {
 		case *pb.RequestOp_RequestPut:
-			all.puts = append(all.puts, putKey{u.RequestPut.GetKey(), owner})
+			c.puts = append(c.puts, putKey{u.RequestPut.GetKey(), int32(i)})
 		case *pb.RequestOp_RequestDeleteRange:
-			all.dels = append(all.dels, spanOf(u.RequestDeleteRange, owner))
+			c.dels = append(c.dels, spanOf(u.RequestDeleteRange, int32(i)))
 		case *pb.RequestOp_RequestTxn:
 			for _, branch := range [2][]*pb.RequestOp{u.RequestTxn.GetSuccess(), u.RequestTxn.GetFailure()} {
-				inner, err := changesOf(branch)
-				if err != nil {
-					return changes{}, err
+				if err := c.add(branch, int32(i)); err != nil {
+					return err
 				}
-				for j := range inner.puts {
-					inner.puts[j].owner = owner
-				}
-				for j := range inner.dels {
-					inner.dels[j].owner = owner
-				}
-				all.puts = append(all.puts, inner.puts...)
-				all.dels = append(all.dels, inner.dels...)
 			}
 		}
 	}
-	return all, all.check()
+	added := changes{puts: c.puts[numPuts:], dels: c.dels[numDels:]}
+	if err := added.check(); err != nil {
+		return err
+	}
+	c.puts = c.puts[:numPuts+len(added.puts)]
+	for i := range added.puts {
+		added.puts[i].owner = owner
+	}
+	for i := range added.dels {
+		added.dels[i].owner = owner
+	}
+	return nil
 }
 
 // check returns an error if one operation of a transaction puts a key that another operation puts or deletes. It also

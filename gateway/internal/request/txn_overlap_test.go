@@ -62,7 +62,7 @@ func TestCheckOverlaps(t *testing.T) {
 			want = nil
 		}
 		require.Equal(t, want, checkOverlaps(c.list), c.name)
-		// Pad the list, so that the check uses changesOf instead of checkSmall.
+		// Pad the list, so that the check uses changes.add instead of checkSmall.
 		require.Equal(t, want, checkOverlaps(append(filler[:len(filler):len(filler)], c.list...)), c.name)
 	}
 }

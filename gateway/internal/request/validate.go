@@ -75,9 +75,26 @@ func CheckDelete(r *pb.DeleteRangeRequest) error {
 	return nil
 }
 
+// MaxTotalOps returns how many comparisons and operations a transaction may have, including nested ones.
+func MaxTotalOps(maxOps int) int { return totalOpsFactor * maxOps }
+
+// NumOps returns the number of comparisons and operations in a transaction, including nested ones.
+func NumOps(r *pb.TxnRequest) int {
+	n := len(r.GetCompare())
+	for _, branch := range [2][]*pb.RequestOp{r.GetSuccess(), r.GetFailure()} {
+		n += len(branch)
+		for _, op := range branch {
+			if nested := op.GetRequestTxn(); nested != nil {
+				n += NumOps(nested)
+			}
+		}
+	}
+	return n
+}
+
 // CheckTxn checks a transaction, including nested transactions. It refuses a transaction that could change a key twice.
 func CheckTxn(r *pb.TxnRequest, maxOps int) error {
-	total := totalOpsFactor * maxOps
+	total := MaxTotalOps(maxOps)
 	if err := checkTxnOps(r, maxOps, evaluate.MaxTxnDepth, &total); err != nil {
 		return err
 	}

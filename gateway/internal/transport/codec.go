@@ -62,6 +62,9 @@ func (s *Server) decode(r *request, compressed byte, data []byte, m any) error {
 		if r.encoding == "" || r.encoding == encoding.Identity {
 			return status.Error(codes.Internal, "grpc: compressed flag set with identity or empty encoding")
 		}
+		// Nothing counts the message until it is decoded, and it may be a thousand times as large as what has arrived.
+		s.decompressing <- struct{}{}
+		defer func() { <-s.decompressing }()
 		var err error
 		if data, err = decompress(data, encoding.GetCompressor(r.encoding), s.cfg.MaxMessageBytes); err != nil {
 			return err

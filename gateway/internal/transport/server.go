@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/http"
 	"reflect"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -123,6 +124,8 @@ type Server struct {
 	streamKey any
 	// work passes calls to idle workers.
 	work chan *Call
+	// decompressing has an element for each message that is being decompressed. There is room for one for each processor.
+	decompressing chan struct{}
 	// ticks is a coarse clock in units of tickLength. It starts at 1.
 	ticks      atomic.Uint32
 	tickLength time.Duration
@@ -167,6 +170,7 @@ func New(cfg Config) *Server {
 		listeners: map[net.Listener]struct{}{}, conns: map[*conn]struct{}{}, maxCorkDelay: maxCorkDelay,
 	}
 	s.connClosed.L = &s.mu
+	s.decompressing = make(chan struct{}, runtime.GOMAXPROCS(0))
 	s.inputs.New = func() any { return new(inputBuffer) }
 	s.outputs.New = func() any { return new(output) }
 	s.tickLength = max(min(time.Second, cfg.KeepaliveTimeout/4, cfg.KeepaliveInterval/4, cfg.WriteTimeout/4), time.Millisecond)

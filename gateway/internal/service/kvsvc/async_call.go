@@ -11,7 +11,6 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
 	"github.com/pebbledash/pebbledash/gateway/internal/call"
-	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/gateway/internal/request"
 	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/service"
@@ -60,7 +59,7 @@ func (c *asyncCall) prepare() (ok bool) {
 	// On a panic, return false. The ordinary gRPC handler then serves the call, and logs any further panic.
 	defer func() { _ = recover() }()
 	s := c.server
-	req, err := grpccodec.DecodeShort(c.call.Method(), c.call.Message(), &c.put)
+	req, err := s.cfg.Codec.DecodeShort(c.call.Method(), c.call.Message(), &c.put)
 	if err != nil || s.cfg.Interceptor.CheckAvailable(req) != nil {
 		return false
 	}
