@@ -188,6 +188,16 @@ func (s *Space) LeaseKeys(id int64) ([][]byte, error) {
 	return s.AttachedKeys(context.Background(), id, 0)
 }
 
+// EachAttachedKey calls fn for each key that is attached to a lease, group by group, until fn fails. fn may keep the key.
+func (s *Space) EachAttachedKey(ctx context.Context, id int64, fn func(key []byte) error) error {
+	for _, st := range s.all {
+		if err := st.EachAttachedKey(ctx, id, fn); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // AttachedKeys returns the keys that are attached to a lease, in order. A non-zero limit caps their number.
 func (s *Space) AttachedKeys(ctx context.Context, id int64, limit int) ([][]byte, error) {
 	var keys [][]byte

@@ -112,14 +112,28 @@ var errStopIteration = errors.New("mvcc: the requested number of keys has been r
 
 // AttachedKeys returns the keys that are attached to a lease, in order. A nonzero limit caps the number of keys.
 func (s *Store) AttachedKeys(ctx context.Context, id int64, limit int) ([][]byte, error) {
+	var keys [][]byte
+	err := s.EachAttachedKey(ctx, id, func(key []byte) error {
+		if keys = append(keys, key); len(keys) == limit {
+			return errStopIteration
+		}
+		return nil
+	})
+	if errors.Is(err, errStopIteration) {
+		err = nil
+	}
+	return keys, err
+}
+
+// EachAttachedKey calls fn for each key that is attached to a lease, in order, until fn fails. fn may keep the key.
+func (s *Store) EachAttachedKey(ctx context.Context, id int64, fn func(key []byte) error) error {
 	lower, upper := s.group.attachBounds(id)
 	it, pending, err := s.view(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
-		return nil, fmt.Errorf("mvcc: %w", err)
+		return fmt.Errorf("mvcc: %w", err)
 	}
-	var keys [][]byte
 	steps := 0
-	err = eachRow(it, func(key, _ []byte) error {
+	return eachRow(it, func(key, _ []byte) error {
 		if steps++; steps%stepsPerCheck == 0 {
 			if err := ctx.Err(); err != nil {
 				return err
@@ -132,15 +146,8 @@ func (s *Store) AttachedKeys(ctx context.Context, id int64, limit int) ([][]byte
 				return err
 			}
 		}
-		if keys = append(keys, key); len(keys) == limit {
-			return errStopIteration
-		}
-		return nil
+		return fn(key)
 	})
-	if errors.Is(err, errStopIteration) {
-		err = nil
-	}
-	return keys, err
 }
 
 // Lease is the durable part of a lease. TTL and Remaining are in seconds.

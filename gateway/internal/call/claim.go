@@ -11,6 +11,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
+	"github.com/pebbledash/pebbledash/gateway/internal/request"
 	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/service"
 	"github.com/pebbledash/pebbledash/gateway/internal/stall"
@@ -34,6 +35,8 @@ type Claim struct {
 	hasEnded atomic.Bool
 	// isReleased is set once request is released.
 	isReleased atomic.Bool
+	// turn is the queue in which the call has a turn, or nil.
+	turn atomic.Pointer[chan struct{}]
 }
 
 var (
@@ -54,8 +57,12 @@ func (c *Claim) Init(ctx context.Context, cs *Claims, copies int) {
 	c.SetClient(transport.ClientOf(ctx))
 }
 
-// callBytes estimates the memory of a write beside its encoded size.
-const callBytes = 2 << 10
+const (
+	// callBytes estimates the memory of a write beside its encoded size. It includes a few operations.
+	callBytes = 2 << 10
+	// opBytes estimates the memory of a transaction's operation, decoded and translated, beside its encoded size.
+	opBytes = 512
+)
 
 // CountRequest counts a request of the given first key and size, and reports whether there is memory for it. It stays
 // counted until the call has ended, and the store has let go of it.
@@ -72,8 +79,10 @@ func (c *Claim) CountRequest(key []byte, bytes int) bool {
 // Seats bound the short reads, so those are not counted.
 func (c *Claim) Begin(req any, bytes int) bool {
 	key := grpccodec.FirstKey(req)
-	switch req.(type) {
-	case *pb.PutRequest, *pb.DeleteRangeRequest, *pb.TxnRequest:
+	switch r := req.(type) {
+	case *pb.TxnRequest:
+		bytes += max(request.NumOps(r)*opBytes-callBytes, 0)
+	case *pb.PutRequest, *pb.DeleteRangeRequest:
 	default:
 		if bytes <= callBytes {
 			c.SetFlow(c.claims.FlowOf(key))
@@ -96,6 +105,7 @@ func (c *Claim) Unpin() {
 func (c *Claim) endRequest() {
 	if !c.hasEnded.Swap(true) {
 		c.Unpin()
+		c.EndTurn()
 	}
 }
 
@@ -149,10 +159,13 @@ func (c *Claim) IsShort(err error) bool {
 //
 // REQUIRES: the call holds no seat, and nothing else that a holder of memory might wait for.
 func (c *Claim) AwaitMissing(ctx context.Context) error {
-	bounded, cancel := context.WithTimeout(ctx, maxMemoryWait)
-	defer cancel()
-	if c.Wait(bounded, c.MissingBytes()) == nil {
-		return nil
+	bytes := c.MissingBytes()
+	if c.NeededBytes() == 0 || c.awaitTurn(ctx) {
+		bounded, cancel := context.WithTimeout(ctx, maxMemoryWait)
+		defer cancel()
+		if c.Wait(bounded, bytes) == nil {
+			return nil
+		}
 	}
 	if err := ctx.Err(); err != nil {
 		return err

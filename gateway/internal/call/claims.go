@@ -22,13 +22,14 @@ type Claims struct {
 	refusals      *RefusalLog
 	// flowSeed seeds the hashes of flows.
 	flowSeed maphash.Seed
+	turns    turns
 }
 
 // NewClaims returns Claims on the given budget.
 func NewClaims(budget *memory.Budget, planes *route.Planes, maxRequestBytes, maxSmallBytes int, refusals *RefusalLog) *Claims {
 	return &Claims{
 		budget: budget, planes: planes, maxRequestBytes: maxRequestBytes, maxSmallBytes: maxSmallBytes, refusals: refusals,
-		flowSeed: maphash.MakeSeed(),
+		flowSeed: maphash.MakeSeed(), turns: newTurns(),
 	}
 }
 

@@ -16,6 +16,7 @@
 //
 //	claims.go          the source of claims, and the flows of requests
 //	claim.go           a call's share of the memory for requests (gateway/internal/memory)
+//	turns.go           the order in which a crowd repeats the calls that have lacked memory
 //	claim_json.go      the same for the text of the JSON API
 //	backstop.go        the measurement of the memory that is really used, and what happens near its limit
 //	stall_guard.go     the time limits for streams whose clients have stopped reading or sending (gateway/internal/stall)

@@ -224,6 +224,13 @@ func (c *Claim) MissingBytes() int {
 	return c.missingBytes
 }
 
+// NeededBytes returns the size that the request has asked for and got, since its last wait.
+func (c *Claim) NeededBytes() int {
+	c.lock()
+	defer c.unlock()
+	return c.neededBytes
+}
+
 // Wait gives back what the claim holds, and waits for the given size, or for MaxBytes if that is less.
 func (c *Claim) Wait(ctx context.Context, bytes int) error {
 	bytes = min(bytes, c.MaxBytes())

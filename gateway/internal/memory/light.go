@@ -55,3 +55,6 @@ func (c *Claim) SetFlow(flow uint64) {
 	c.countLocked(c.heldBytes)
 	c.budget.mayGrant = c.budget.mayGrant || c.waiting != nil
 }
+
+// Flow returns what SetFlow has set. REQUIRES: SetFlow is not running.
+func (c *Claim) Flow() uint64 { return c.flow }

@@ -1,6 +1,7 @@
 package leasing
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -162,26 +163,32 @@ func (lk *Keeper) TimeToLive(ctx context.Context, id int64, keys bool) (LeaseInf
 	return info, err
 }
 
-// claimLeaseKeys is like LeaseKeys, but first claims the memory for the keys.
+// claimLeaseKeys is like LeaseKeys, but claims the memory for the keys while it reads them.
 func (lk *Keeper) claimLeaseKeys(ctx context.Context, id int64) ([][]byte, error) {
 	if !lk.env.Hold() {
 		return nil, group.ErrStopped
 	}
 	defer lk.env.Release()
-	const keyOverhead = 48
-	for limit := 512; ; limit *= 2 {
-		keys, err := lk.replicas.Space.AttachedKeys(lk.env.UntilStop(ctx), id, limit)
-		if err != nil || len(keys) < limit {
-			return keys, err
+	const (
+		keyOverhead = 48
+		stepBytes   = 64 << 10
+	)
+	claim := evaluate.MemoryOf(ctx)
+	var keys [][]byte
+	var usedBytes, claimedBytes int
+	err := lk.replicas.Space.EachAttachedKey(lk.env.UntilStop(ctx), id, func(key []byte) error {
+		keys = append(keys, key)
+		if usedBytes += keyOverhead + len(key); usedBytes <= claimedBytes {
+			return nil
 		}
-		bytes := 0
-		for _, key := range keys {
-			bytes += keyOverhead + len(key)
-		}
-		if err := evaluate.MemoryOf(ctx).Need(2 * bytes); err != nil {
-			return nil, err
-		}
+		claimedBytes = (usedBytes/stepBytes + 1) * stepBytes
+		return claim.Need(claimedBytes)
+	})
+	if err != nil {
+		return nil, err
 	}
+	slices.SortFunc(keys, bytes.Compare)
+	return keys, nil
 }
 
 // ServeTimeToLive implements LeaseTimeToLive on the sequencer. It does not list the keys.

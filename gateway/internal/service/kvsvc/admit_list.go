@@ -72,6 +72,7 @@ func (s *Server) serveLongList(
 	defer h.leave()
 	defer h.timer.Stop()
 	c := call.ClaimOf(ctx)
+	c.EndTurn()
 	c.Rewind()
 	if err := c.Expect(listStreamBytes); err != nil {
 		return nil, rpcerr.ToGRPC(err)
@@ -154,6 +155,7 @@ func (s *Server) streamSeated(c *call.Claim, r *pb.RangeRequest, stream grpc.Ser
 	if err := c.Expect(listStreamBytes); err != nil {
 		return rpcerr.ToGRPC(err)
 	}
+	c.EndTurn()
 	err := s.sendChunks(r, held)
 	if err == nil {
 		held.visit.RecordListSize(held.count, held.keys, held.bytes)

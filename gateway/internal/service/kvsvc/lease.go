@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"sync/atomic"
 
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -28,6 +29,8 @@ type LeaseServer struct {
 	writer *writer
 	// receiveFailures and sendFailures count the failures of keep-alive streams.
 	receiveFailures, sendFailures prometheus.Counter
+	// numListed is the number of leases in the last answer to LeaseLeases.
+	numListed atomic.Int64
 }
 
 // NewLeaseServer returns a LeaseServer that shares the store and the quotas of kv.
@@ -134,20 +137,36 @@ func (s *LeaseServer) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest)
 	if err := s.CheckPermission(ctx, users.Authenticated); err != nil {
 		return nil, err
 	}
-	ids, err := s.store.Leases(ctx)
-	if err == nil {
-		const leaseBytes = 48
-		err = evaluate.MemoryOf(ctx).Need(len(ids) * leaseBytes)
-	}
+	ids, err := s.claimLeases(ctx)
 	if err == nil {
 		err = s.CheckPermission(ctx, func(by users.Caller) error { return s.Users.CheckLeaseList(by, ids) })
 	}
 	if err != nil {
 		return nil, rpcerr.ToGRPC(err)
 	}
+	statuses := make([]pb.LeaseStatus, len(ids))
 	leases := make([]*pb.LeaseStatus, len(ids))
 	for i, id := range ids {
-		leases[i] = &pb.LeaseStatus{ID: id}
+		statuses[i].ID = id
+		leases[i] = &statuses[i]
 	}
 	return &pb.LeaseLeasesResponse{Header: s.Header(0), Leases: leases}, nil
+}
+
+// leaseBytes is the memory of one lease in each copy of a list.
+const leaseBytes = 48
+
+// claimLeases returns the IDs of all leases, and claims the memory of their list. It first claims as much as the last list has
+// needed, so that a crowd waits before it copies and sorts the IDs.
+func (s *LeaseServer) claimLeases(ctx context.Context) ([]int64, error) {
+	claim := evaluate.MemoryOf(ctx)
+	if err := claim.Expect(int(s.numListed.Load()) * leaseBytes); err != nil {
+		return nil, err
+	}
+	ids, err := s.store.Leases(ctx)
+	if err != nil {
+		return nil, err
+	}
+	s.numListed.Store(int64(len(ids)))
+	return ids, claim.Need(len(ids) * leaseBytes)
 }
