@@ -33,6 +33,8 @@ func (c *Claim) awaitTurn(ctx context.Context) bool {
 		return true
 	}
 	c.Resize(0)
+	c.claims.budget.CountQueued(1)
+	defer c.claims.budget.CountQueued(-1)
 	bounded, cancel := context.WithTimeout(ctx, maxTurnWait)
 	defer cancel()
 	queue := &c.claims.turns[c.Flow()%numTurnQueues]

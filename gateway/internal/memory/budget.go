@@ -21,6 +21,8 @@ const (
 type Budget struct {
 	totalBytes int
 	pressure   atomic.Int32
+	// numQueued counts the requests that wait elsewhere for their turn to claim.
+	numQueued atomic.Int64
 
 	// mu guards the fields below, and the state of all claims and clients. No other lock is taken while it is held.
 	mu sync.Mutex
@@ -74,12 +76,15 @@ func (b *Budget) UsedBytes() (sum int) {
 	return sum + b.requests.bytes + b.uploads.bytes + b.heads.bytes
 }
 
-// NumWaiting returns the number of waiting claims and uploads.
+// NumWaiting returns the number of waiting claims and uploads, including those of CountQueued.
 func (b *Budget) NumWaiting() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.numWaitingLocked() + b.waitingUploads.Len()
+	return b.numWaitingLocked() + b.waitingUploads.Len() + int(b.numQueued.Load())
 }
+
+// CountQueued adds to the number of requests that wait elsewhere for their turn to claim.
+func (b *Budget) CountQueued(delta int64) { b.numQueued.Add(delta) }
 
 func (b *Budget) numWaitingLocked() (n int) {
 	for k := range b.waiting {
