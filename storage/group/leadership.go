@@ -25,6 +25,22 @@ func (g *Group) RequestLeadership(leaderGone bool) {
 	})
 }
 
+// Campaign starts an election at once if no leader is known. It begins with a pre-vote, and so disturbs no leader.
+func (g *Group) Campaign() {
+	g.post(func() {
+		if g.rn.BasicStatus().Lead == raft.None {
+			g.campaign()
+		}
+	})
+}
+
+// SendHeartbeats sends a round of heartbeats before the next tick, if this replica leads.
+func (g *Group) SendHeartbeats() {
+	if g.Status().Leader == g.cfg.Replica {
+		g.ConfirmLeadership(func(error) {})
+	}
+}
+
 // TransferLeadership hands leadership to the given member, if this replica leads and the member is nearly up to date.
 func (g *Group) TransferLeadership(to uint64) {
 	g.post(func() {

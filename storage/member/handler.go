@@ -68,11 +68,6 @@ func (h handler) Notice(from uint64, payload []byte) {
 	}
 	h.m.promises.Note(&p)
 	h.m.replicas.Line.AddPromise(p)
-	// Remember the first closed revision that the current sequencer announces. This member must reach that revision
-	// before it reports itself ready.
-	if h.m.readiness.firstPromise.Load() == 0 && from == h.m.Leader() {
-		h.m.readiness.firstPromise.CompareAndSwap(0, p.Closed)
-	}
 	h.m.readiness.update()
 }
 

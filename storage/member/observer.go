@@ -142,6 +142,7 @@ func (m *Member) serveEpoch() {
 	m.leases.Promote(extend)
 	m.readiness.wasSequencer.Store(true)
 	m.readiness.update()
+	m.promises.Send() // A starting member needs a promise of this epoch to become ready.
 	m.seq.NotifyChanged()
 }
 

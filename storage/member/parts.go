@@ -117,7 +117,7 @@ func (m *Member) evaluateConfig() evaluate.Config {
 
 // buildRequestPaths builds the paths of reads and writes, and the monitors that they consult.
 func (m *Member) buildRequestPaths() {
-	m.readiness = newReadiness(m.env, m.replicas)
+	m.readiness = newReadiness(m.env, m.replicas, m.promises)
 	m.health = health.NewMonitor(m.env, m.dir, m.replicas, m.logs, m.network, m.promises)
 	m.pauses = leadership.NewPauseDetector(m.env, m.replicas, m.seq)
 	var reader evaluate.Reader = heldReader{m.replicas.Space, m.env}

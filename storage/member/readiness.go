@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/link"
 	"github.com/pebbledash/pebbledash/storage/internal/node"
 	"github.com/pebbledash/pebbledash/storage/internal/replica"
 )
@@ -14,6 +15,7 @@ import (
 type readiness struct {
 	env      *node.Env
 	replicas *replica.Set
+	promises *link.Promises
 
 	// firstPromise is the revision of the first promise from core's leader, or 0. The member has caught up once it
 	// reaches this revision.
@@ -26,8 +28,8 @@ type readiness struct {
 	closeReady sync.Once
 }
 
-func newReadiness(env *node.Env, replicas *replica.Set) *readiness {
-	return &readiness{env: env, replicas: replicas, ready: make(chan struct{})}
+func newReadiness(env *node.Env, replicas *replica.Set, promises *link.Promises) *readiness {
+	return &readiness{env: env, replicas: replicas, promises: promises, ready: make(chan struct{})}
 }
 
 // Ready returns a channel that is closed once the member is ready. A ready member has caught up with a sequencer, and
@@ -36,6 +38,10 @@ func (m *Member) Ready() <-chan struct{} { return m.readiness.ready }
 
 // update marks the member as ready once the member has both caught up and published its name and client URLs.
 func (rd *readiness) update() {
+	if rd.firstPromise.Load() == 0 {
+		// The promise may have arrived before its sender was known to lead.
+		rd.firstPromise.CompareAndSwap(0, rd.promises.CurrentClosed())
+	}
 	first := rd.firstPromise.Load()
 	current := rd.wasSequencer.Load() || (first > 0 && rd.replicas.Line.Closed() >= first)
 	if current && rd.published.Load() && rd.env.StopCtx().Err() == nil {

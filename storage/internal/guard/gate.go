@@ -201,7 +201,18 @@ func (g *Gate) explain(ctx context.Context) {
 }
 
 // OnConnected must be called when a peer has connected.
-func (g *Gate) OnConnected() { g.wake.Notify() }
+func (g *Gate) OnConnected() {
+	g.wake.Notify()
+	g.sendHeartbeats()
+}
+
+// sendHeartbeats spares a starting peer the wait for the next tick. The peer hears the heartbeats only if this member has
+// connected to it, and its gate is open. Either may come first.
+func (g *Gate) sendHeartbeats() {
+	for _, r := range g.cfg.Replicas.All {
+		r.SendHeartbeats()
+	}
+}
 
 // OnRemoved stops a member whose ID the cluster has removed, with the given error. But if a later member has served at the
 // same peer URLs, the directory is from before a replacement.

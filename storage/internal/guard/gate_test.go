@@ -12,6 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/testing/ports"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/node"
+	"github.com/pebbledash/pebbledash/storage/internal/replica"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/peer"
 	"github.com/pebbledash/pebbledash/storage/raftlog"
@@ -40,7 +41,7 @@ func TestAllowsVote(t *testing.T) {
 
 // By the next call the log may end with the leader's own entries, which prove nothing.
 func TestFailedCallRepeatsLogOfStart(t *testing.T) {
-	g := &Gate{env: node.New(node.Config{}), cfg: Config{Peers: peer.New(peer.Config{MemberID: 1})}}
+	g := &Gate{env: node.New(node.Config{}), cfg: Config{Replicas: &replica.Set{}, Peers: peer.New(peer.Config{MemberID: 1})}}
 	c := &contact{id: 2}
 	defer g.cfg.Peers.Close()
 	g.opened.Last = map[mvcc.GroupID]group.Fingerprint{mvcc.CoreGroup: {Index: 7, Term: 2}}
@@ -80,7 +81,7 @@ func TestRefusalVouchesForNothing(t *testing.T) {
 	peers.SetPeer(2, []string{"http://" + l.Addr().String()})
 	<-connected
 
-	g := &Gate{env: node.New(node.Config{}), cfg: Config{Peers: peers}}
+	g := &Gate{env: node.New(node.Config{}), cfg: Config{Replicas: &replica.Set{}, Peers: peers}}
 	g.state.Store(gateUnvouched)
 	c := &contact{id: 2}
 	require.ErrorAs(t, g.exchange(t.Context(), c, true), new(*peer.RemoteError))

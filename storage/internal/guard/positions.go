@@ -14,6 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+	"github.com/pebbledash/pebbledash/storage/internal/replica"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
@@ -29,6 +30,8 @@ type positionRequest struct {
 	Last map[mvcc.GroupID]group.Fingerprint `json:"last,omitempty"`
 	// IsReset is set if the member knows that its log was rolled back. The peer then forgets the later marks.
 	IsReset bool `json:"reset,omitempty"`
+	// LacksLeader is set if the member listens to raft, and knows no leader of some group.
+	LacksLeader bool `json:"lacks_leader,omitempty"`
 }
 
 // positionResponse is the answer to a positionRequest. Its JSON is part of the protocol between members.
@@ -73,6 +76,9 @@ func (g *Gate) ServeLogPosition(ctx context.Context, from uint64, payload []byte
 		if err := g.remember(from, s.Mark, s.IsReset); err != nil {
 			g.env.Logger.Warn("cannot store how far another member's log is", "error", err)
 		}
+	}
+	if s.LacksLeader {
+		g.sendHeartbeats()
 	}
 	response := positionResponse{Seen: g.MarkOf(from), Own: g.cfg.Logs.Mark(), HasLeader: g.hasLeader()}
 	if !response.HasLeader {
@@ -202,6 +208,9 @@ func (g *Gate) requestFor(c *contact, isNewConnection bool) positionRequest {
 			s.Last = g.lastEntries()
 		}
 	}
+	// NB: look at the gate after the mark. The mark advances when the gate has opened, which causes one more exchange.
+	s.LacksLeader = g.state.Load() == gateOpen &&
+		slices.ContainsFunc(g.cfg.Replicas.All, func(r *replica.Replica) bool { return r.Status().Leader == 0 })
 	return s
 }
 
@@ -283,5 +292,8 @@ func (g *Gate) vouch(id uint64, response positionResponse) {
 			g.env.Fail(err)
 		}
 		g.wake.Notify()
+		if !response.HasLeader {
+			g.cfg.Replicas.Core.Campaign() // The winner starts the elections of the other groups.
+		}
 	}
 }

@@ -81,6 +81,15 @@ func (ps *Promises) Closed() int64 {
 	return 0
 }
 
+// CurrentClosed is like Closed, but returns 0 unless the announcement is from the epoch of core's present leader.
+func (ps *Promises) CurrentClosed() int64 {
+	s := ps.replicas.Core.Status()
+	if p := ps.newest.Load(); p != nil && s.Leader != 0 && p.Epoch == s.Term {
+		return p.Closed
+	}
+	return 0
+}
+
 // IsBehind reports whether this member has a lot to catch up on, which makes it a poor choice for the next sequencer.
 func (ps *Promises) IsBehind() bool {
 	for i := range ps.replicas.All {
