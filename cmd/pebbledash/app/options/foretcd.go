@@ -19,7 +19,8 @@ import (
 var etcdNames string
 
 func isEtcdFlag(name string) bool {
-	return name == "help" || strings.Contains("\n"+etcdNames, "\nflag "+name+" ")
+	line := "\nflag " + name + " "
+	return name == "help" || strings.HasPrefix(etcdNames, line[1:]) || strings.Contains(etcdNames, line)
 }
 
 func visitFlags(sections cliflag.NamedFlagSets, fn func(*pflag.Flag)) {

@@ -29,4 +29,6 @@ func TestChangesForEtcd(t *testing.T) {
 	}
 	require.Contains(t, OwnFlags(), "--history-retention")
 	require.NotContains(t, OwnFlags(), "--config-file")
+	require.NotContains(t, OwnFlags(), "--advertise-client-urls", "it is in the first line of the list")
+	require.Zero(t, testing.AllocsPerRun(1, func() { isEtcdFlag("name") }), "every command asks this for each flag")
 }
