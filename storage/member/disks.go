@@ -1,32 +1,9 @@
 package member
 
-import (
-	"syscall"
-
-	"github.com/pebbledash/pebbledash/storage/headroom"
-	"github.com/pebbledash/pebbledash/storage/internal/datadir"
-)
-
-// hasLogDevice reports whether the raft log is known to be on another device than the member's other files.
-func hasLogDevice(dir *datadir.Dir) bool {
-	stat := func(name string) *syscall.Stat_t {
-		info, err := dir.FS().Stat(dir.Path(name))
-		if err != nil {
-			return nil
-		}
-		stat, _ := info.Sys().(*syscall.Stat_t)
-		return stat
-	}
-	if dir.SeparateLogDir() == "" {
-		return false
-	}
-	data := stat("")
-	log := stat(datadir.LogFilesName)
-	return data != nil && log != nil && data.Dev != log.Dev
-}
+import "github.com/pebbledash/pebbledash/storage/headroom"
 
 // buildDisks gives each device one allowance.
-func (m *Member) buildDisks(hasLogDevice bool) {
+func (m *Member) buildDisks() {
 	c := &m.cfg
 	if c.NoPacing {
 		return
@@ -36,7 +13,7 @@ func (m *Member) buildDisks(hasLogDevice bool) {
 			Name: name, Limits: limits, Clock: c.Clock, Logger: c.Logger, ProcessorWait: headroom.ProcessorWait,
 		})
 	}
-	if hasLogDevice {
+	if m.dir.HasLogDevice() {
 		m.disks = headroom.Collector{newDisk("data", c.DiskLimits), newDisk("wal", c.WALDiskLimits)}
 	} else {
 		if c.WALDiskLimits != (headroom.Limits{}) {

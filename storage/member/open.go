@@ -71,10 +71,9 @@ func (m *Member) bootstrap(ctx context.Context) (*datadir.Facts, error) {
 	for _, concern := range m.concerns {
 		c.Logger.Warn("the member's directories need attention", "problem", concern.Summary, "remedy", concern.Remedy)
 	}
-	hasLogDevice := hasLogDevice(m.dir)
-	m.buildDisks(hasLogDevice)
+	m.buildDisks()
 	m.logs = logstore.New(m.env, m.dir, opened.Log, logstore.Config{
-		Routes: c.Routes, HoldFormat: c.HoldFormat, HasOwnDevice: hasLogDevice, SyncSeconds: m.metrics.fsync,
+		Routes: c.Routes, HoldFormat: c.HoldFormat, HasOwnDevice: m.dir.HasLogDevice(), SyncSeconds: m.metrics.fsync,
 	})
 	m.repairFile = guard.NewRepairFile(m.env, m.dir, facts.Record)
 	m.mayRestart.Store(mayRestart)

@@ -96,7 +96,7 @@ func (b *bootstrap) run(ctx context.Context) (step startup.Step, err error) {
 		if err := b.noticeExchange(ctx); err != nil {
 			return step, err
 		}
-		b.s.Dir = datadir.Survey(b.cfg.Dir)
+		b.s.Dir = datadir.SurveyWithHome(b.cfg.Dir)
 		b.s.Now = b.cfg.Clock.Now()
 		b.s.Summoners = b.responder.summoners()
 		step = startup.Next(b.s)

@@ -86,7 +86,7 @@ func TryFileSystem(flag, dir string, isLog bool) (concerns []Concern, err error)
 	if err != nil {
 		return nil, err
 	}
-	place, _ := d.placeOf(dir)
+	place, _ := d.placeOf(dir, readMounts())
 	concerns = checkLasting(flag, place)
 	// The dot hides the folder from a conversion.
 	trial, err := os.MkdirTemp(dir, ".probe")

@@ -18,8 +18,9 @@ const emptyDirFolder = "/kubernetes.io~empty-dir/"
 
 // surveyHome describes the places of member/ and of the raft log. REQUIRES: d.walDir is chosen.
 func (d *Dir) surveyHome(f *Facts) {
-	base, hidesMounts := d.placeOf(d.flagDir())
-	if files, hides := d.placeOf(d.dir); d.Exists(d.dir) && !isPartOf(files, base) {
+	mounts := readMounts()
+	base, hidesMounts := d.placeOf(d.flagDir(), mounts)
+	if files, hides := d.placeOf(d.dir, mounts); d.Exists(d.dir) && !isPartOf(files, base) {
 		base = files
 		hidesMounts = hides
 	}
@@ -27,7 +28,7 @@ func (d *Dir) surveyHome(f *Facts) {
 	f.Home.Dir, _ = filepath.Abs(d.flagDir())
 	f.HidesMounts = hidesMounts
 	logDir := d.Path(LogFilesName)
-	if log, hides := d.placeOf(logDir); (d.walDir != "" || d.Exists(logDir)) && !isPartOf(log, base) {
+	if log, hides := d.placeOf(logDir, mounts); (d.walDir != "" || d.Exists(logDir)) && !isPartOf(log, base) {
 		f.Home.Log = log
 		f.Log.HidesMounts = hides
 	}
@@ -62,8 +63,14 @@ func pathBelow(dir, path string) (string, bool) {
 	return rel, err == nil && filepath.IsLocal(rel)
 }
 
+// readMounts returns the table of mounts. It is empty after an error.
+func readMounts() []*mountinfo.Info {
+	mounts, _ := mountinfo.GetMounts(nil)
+	return mounts
+}
+
 // placeOf describes a directory, and leaves out what the system does not tell. See Facts.HidesMounts.
-func (d *Dir) placeOf(dir string) (p identity.Place, hidesMounts bool) {
+func (d *Dir) placeOf(dir string, mounts []*mountinfo.Info) (p identity.Place, hidesMounts bool) {
 	p.Dir, _ = filepath.Abs(dir)
 	device := func(path string) any {
 		found, _ := d.inodeOf(path)
@@ -81,7 +88,6 @@ func (d *Dir) placeOf(dir string) (p identity.Place, hidesMounts bool) {
 	for p.Mount != filepath.Dir(p.Mount) && device(filepath.Dir(p.Mount)) == own {
 		p.Mount = filepath.Dir(p.Mount)
 	}
-	mounts, _ := mountinfo.GetMounts(nil) // After an error there are none.
 	mount := mountOf(resolved, mounts)
 	if mount == nil {
 		return p, false

@@ -7,6 +7,22 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// A start asks many questions about its directory. Only one of them needs the table of mounts.
+func TestSurveyLeavesOutTheHome(t *testing.T) {
+	cfg := Config{DataDir: t.TempDir()}
+	require.Zero(t, Survey(cfg).Home)
+	require.Equal(t, cfg.DataDir, SurveyWithHome(cfg).Home.Dir)
+}
+
+// The devices are those that the lock has found. So a later error cannot make two of them look like one.
+func TestHasLogDevice(t *testing.T) {
+	for device, want := range map[int]bool{1: false, 2: true} {
+		d := &Dir{pinned: inode{device: 1, number: 7}}
+		d.pinnedLog.Store(&inode{device: device, number: 8})
+		require.Equal(t, want, d.HasLogDevice())
+	}
+}
+
 func TestIsContainerRoot(t *testing.T) {
 	mount := func(major, minor int, root, point string) *mountinfo.Info {
 		return &mountinfo.Info{Major: major, Minor: minor, Root: root, Mountpoint: point}

@@ -53,6 +53,11 @@ func (d *Dir) pin() (err error) {
 	return nil
 }
 
+// HasLogDevice reports whether --wal-dir is on another device than the member's other files.
+//
+// REQUIRES: d is locked.
+func (d *Dir) HasLogDevice() bool { return d.pinnedLog.Load().device != d.pinned.device }
+
 // CheckInPlace returns an error unless the locked directories are still at their paths. A --wal-dir that was deleted, or made
 // anew on the same volume, is no error: the state must still be flushed, and [Dir.RemakeLogDir] takes it over.
 func (d *Dir) CheckInPlace() error {

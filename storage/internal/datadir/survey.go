@@ -36,7 +36,7 @@ func fileOf[T any](value T, err error) File[T] {
 type Facts struct {
 	// Path is the directory of the member's files.
 	Path string
-	// Home has only its places.
+	// Home has only its places. It and both fields HidesMounts are set only by [SurveyWithHome].
 	Home identity.Home
 	// HidesMounts is set if --data-dir is in a folder that is bound into a container. This process then cannot see a volume
 	// that the host mounts there later.
@@ -84,14 +84,22 @@ type SeparateLog struct {
 }
 
 // Survey reads the small files of a directory. It takes no lock, and changes nothing.
-func Survey(cfg Config) (f Facts) {
+func Survey(cfg Config) Facts { return survey(cfg, false) }
+
+// SurveyWithHome is like [Survey], but also finds the volumes of the files. It reads the table of mounts, which has
+// thousands of lines on a busy node.
+func SurveyWithHome(cfg Config) Facts { return survey(cfg, true) }
+
+func survey(cfg Config, needsHome bool) (f Facts) {
 	cfg.Logger = nil
 	d, err := New(cfg)
 	if err != nil {
 		return Facts{Obstacle: err}
 	}
 	f.Path = d.dir
-	defer d.surveyHome(&f)
+	if needsHome {
+		defer d.surveyHome(&f)
+	}
 	if cfg.DataDir != "" {
 		if f.Obstacle = d.outer().surveyLayout(&f); f.Obstacle != nil || f.IsConverting {
 			return f
