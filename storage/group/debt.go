@@ -45,6 +45,9 @@ func (d Debt) room(unknownBytes int64) room {
 	return room{heavyBytes: d.MaxBytes - bytes, extraBytes: d.MaxBytes / 2}
 }
 
+// isShort reports whether less than half of the room is left.
+func (r room) isShort() bool { return r.heavyBytes < r.extraBytes }
+
 func byHeavyBytes(a, b room) int { return cmp.Compare(a.heavyBytes, b.heavyBytes) }
 
 // debts is the Pacer's knowledge of the debts. Pacer.mu guards it.
@@ -64,6 +67,8 @@ type debts struct {
 	isWaitingForSpare bool
 	// spareWaitAt is when these two were last updated.
 	spareWaitAt time.Time
+	// hasPaused is the next result of Pacer.TakePause.
+	hasPaused bool
 	// recentBytes holds what each flow has written lately, while room was short or an allowance applied. It is nil at other times.
 	recentBytes map[Flow]float64
 	decayedAt   time.Time

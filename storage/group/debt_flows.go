@@ -24,7 +24,7 @@ const (
 
 // decay ages the recent bytes. They are kept only while less than half of the room is left, or an allowance applies.
 func (d *debts) decay(r room, now time.Time) {
-	isShort := r.heavyBytes < r.extraBytes || d.allowance.bytesPerSecond > 0
+	isShort := r.isShort() || d.allowance.bytesPerSecond > 0
 	if d.recentBytes == nil {
 		if isShort {
 			d.recentBytes = map[Flow]float64{}

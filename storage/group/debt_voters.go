@@ -86,5 +86,15 @@ func (d *debts) waitForSpare(least room, spare []room, now time.Time) room {
 		return least
 	}
 	d.isWaitingForSpare = true
+	d.hasPaused = d.hasPaused || !least.isShort()
 	return spare[0]
+}
+
+// TakePause reports whether writes have waited for a spare voter since the last call, while the quorum had ample room.
+func (p *Pacer) TakePause() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	hasPaused := p.debts.hasPaused
+	p.debts.hasPaused = false
+	return hasPaused
 }

@@ -104,6 +104,17 @@ func (d *Disk) SetNeeded(isNeeded bool) {
 	d.isUnneeded = !isNeeded
 }
 
+// NotePause is called when the writers have waited for something other than this disk. The running measurement would take
+// their rate for the disk's, so it is dropped.
+func (d *Disk) NotePause() {
+	if d == nil {
+		return
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.finder.queue = queue{}
+}
+
 // LogAllowance returns the bytes that the raft log should write in a second at most, and the limit from which that follows.
 // Both are 0 if no limit applies.
 func (d *Disk) LogAllowance(now time.Time) (allowance, limit float64) {

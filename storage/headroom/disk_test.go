@@ -332,6 +332,31 @@ func TestSlowDiskWithoutLoadHasNoLimit(t *testing.T) {
 	})
 }
 
+// Writers that pause look like a throttled disk. Only they know better.
+func TestRateOfPausingWritersIsNoLimit(t *testing.T) {
+	for _, isNoted := range []bool{false, true} {
+		clk := clock.NewManual(time.Unix(1000, 0))
+		d := New(Config{Clock: clk, Logger: slog.New(slog.DiscardHandler), ProcessorWait: noWait})
+		write := func(bytes int, took time.Duration) {
+			began := clk.Now()
+			d.BeginSync(bytes, began)
+			clk.Advance(took)
+			d.EndSync(bytes, began, clk.Now())
+		}
+		hasFound := false
+		for range 10 {
+			write(500, time.Millisecond)
+			clk.Advance(100 * time.Millisecond)
+			if isNoted {
+				d.NotePause()
+			}
+			write(800_000, 100*time.Millisecond)
+			hasFound = hasFound || d.HasLimit()
+		}
+		require.Equal(t, !isNoted, hasFound)
+	}
+}
+
 func TestStandstillIsNoLimit(t *testing.T) {
 	f := finder{processorWait: noWait}
 	now := time.Unix(100, 0)

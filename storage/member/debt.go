@@ -27,6 +27,8 @@ const (
 	// It is part of the protocol between members, and too short for a report.
 	noHeadroom      = "\x00"
 	noHeadroomTicks = 3
+	// paused is a like message. It says that the writes have waited for a spare voter, and not for the quorum's disks.
+	paused = "\x01"
 )
 
 // debtReporter tells the sequencer's [group.Pacer] what this member must still write and apply. A quiet follower reports nothing.
@@ -74,6 +76,10 @@ func (dr *debtReporter) own(now time.Time) group.Debt {
 func (dr *debtReporter) tick() {
 	dr.isScrubbing.Store(slices.ContainsFunc(dr.replicas.All, func(r *replica.Replica) bool { return r.Store.ScrubPending() }))
 	dr.shareNeed()
+	if dr.pacer != nil && dr.pacer.TakePause() {
+		dr.notePause()
+		dr.tellAll(paused)
+	}
 	if dr.network.Peers() == nil {
 		return
 	}
@@ -94,16 +100,26 @@ func (dr *debtReporter) tick() {
 func (dr *debtReporter) shareNeed() {
 	if dr.pacer != nil && dr.replicas.Leads(dr.replicas.Core) && !dr.pacer.NeedsHeadroom() {
 		dr.noHeadroomLeft.Store(1)
-		replicas := dr.replicas.Core.Replicas()
-		for _, id := range slices.Concat(replicas.Voters, replicas.Learners) {
-			if id != dr.env.ID.MemberID && dr.network.Peers() != nil {
-				dr.network.Peers().SendControl(id, debtGroup, []byte(noHeadroom), false)
-			}
-		}
+		dr.tellAll(noHeadroom)
 	}
 	isNeeded := dr.noHeadroomLeft.Add(-1) < 0
 	dr.env.DataDisk.SetNeeded(isNeeded)
 	dr.env.LogDisk.SetNeeded(isNeeded)
+}
+
+// tellAll sends one of the sequencer's messages to the other members.
+func (dr *debtReporter) tellAll(message string) {
+	replicas := dr.replicas.Core.Replicas()
+	for _, id := range slices.Concat(replicas.Voters, replicas.Learners) {
+		if id != dr.env.ID.MemberID && dr.network.Peers() != nil {
+			dr.network.Peers().SendControl(id, debtGroup, []byte(message), false)
+		}
+	}
+}
+
+func (dr *debtReporter) notePause() {
+	dr.env.DataDisk.NotePause()
+	dr.env.LogDisk.NotePause()
 }
 
 // onFlush is called after each flush of the state, under a mutex of Pebble.
@@ -155,10 +171,14 @@ func (dr *debtReporter) lagLocked(now time.Time, isTick bool) time.Duration {
 	return now.Sub(dr.promised[0].at)
 }
 
-// receive passes a voter's report to the pacer, or takes the sequencer's noHeadroom.
+// receive passes a voter's report to the pacer, or takes one of the sequencer's messages.
 func (dr *debtReporter) receive(from uint64, payload []byte) {
 	if string(payload) == noHeadroom && from == dr.replicas.Core.Status().Leader {
 		dr.noHeadroomLeft.Store(noHeadroomTicks)
+		return
+	}
+	if string(payload) == paused && from == dr.replicas.Core.Status().Leader {
+		dr.notePause()
 		return
 	}
 	d, ok := decodeDebt(payload)

@@ -35,7 +35,6 @@ type debtRig struct{ registries []*prometheus.Registry }
 
 func (r *debtRig) setup(size int) setup {
 	return setup{size: size, prepare: func(cfg *member.Config) {
-		cfg.DiskLimits.IsNone = true // Headroom would hold the storm back too, and hide the effect of the debt.
 		reg := prometheus.NewRegistry()
 		r.registries = append(r.registries[:len(r.registries)%size], reg)
 		cfg.Registerer = reg
