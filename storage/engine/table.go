@@ -83,7 +83,7 @@ func NewTableWriter(db *DB, fs FS, path string) (*TableWriter, error) {
 	options.DisableValueBlocks = db.packed
 	if db.packed || db.disk != nil {
 		// Sync the table while writing it. One large sync at the end would delay the syncs of other files.
-		f = vfs.NewSyncingFile(inPortions(f, &writeback{disk: db.disk}), vfs.SyncingFileOptions{BytesPerSync: 1 << 20})
+		f = inPortions(f, &writeback{disk: db.disk})
 	}
 	w := sstable.NewWriter(objstorageprovider.NewFileWritable(newBufferedFile(f)), options)
 	return &TableWriter{w: w, maxValueBytes: min(max(db.memTableBytes, 4<<20), 32<<20)}, nil
