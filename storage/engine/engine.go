@@ -87,6 +87,8 @@ type Config struct {
 	FS FS
 	// Disk, if set, paces the writes of tables and blob files.
 	Disk *headroom.Disk
+	// IsUnpaced is set if no raft log shares the disk, as in a restore. Tables and blob files then leave the disk no pauses.
+	IsUnpaced bool
 	// EnableWAL enables the write-ahead log. Without it, a crash rolls the database back to its last memtable flush.
 	EnableWAL bool
 	// CacheBytes bounds the block cache, if Cache is nil.
@@ -149,7 +151,7 @@ func Open(cfg Config) (*DB, error) {
 		}
 	}
 	pace := &writeback{disk: cfg.Disk}
-	tables := &bufferedFS{FS: stop, pace: pace}
+	tables := &bufferedFS{FS: stop, pace: pace, isUnpaced: cfg.IsUnpaced}
 	opts := &pebble.Options{
 		FormatMajorVersion:          formatVersion,
 		DisableWAL:                  !cfg.EnableWAL,

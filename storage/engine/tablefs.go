@@ -23,6 +23,8 @@ type bufferedFS struct {
 	vfs.FS
 	pace *writeback
 	debt *debtMeter
+	// isUnpaced is Config.IsUnpaced.
+	isUnpaced bool
 }
 
 // Create implements FS.
@@ -31,7 +33,11 @@ func (fs *bufferedFS) Create(name string, category vfs.DiskWriteCategory) (vfs.F
 	if err != nil || (!strings.HasSuffix(name, tableSuffix) && !strings.HasSuffix(name, blobSuffix)) {
 		return f, err
 	}
-	return newBufferedFile(inPortions(&meteredFile{File: f, meter: fs.debt, isFlush: category == flushCategory}, fs.pace)), nil
+	f = &meteredFile{File: f, meter: fs.debt, isFlush: category == flushCategory}
+	if !fs.isUnpaced {
+		f = inPortions(f, fs.pace)
+	}
+	return newBufferedFile(f), nil
 }
 
 // newBufferedFile buffers the writes to f. The caller must write sequentially, and must not read the file.

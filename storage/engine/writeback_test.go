@@ -75,6 +75,22 @@ func TestPortionsFollowTheDebt(t *testing.T) {
 	require.GreaterOrEqual(t, flush(30_000)[0], int64(portionBytes))
 }
 
+// An unpaced database leaves the syncs to Pebble, which asks for none below a mebibyte.
+func TestUnpacedFlushHasNoPortions(t *testing.T) {
+	fs := &portionFS{FS: vfs.Default}
+	db, err := Open(Config{
+		Dir: t.TempDir(), FS: fs, MemTableBytes: 32 << 20, IsUnpaced: true,
+		Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { t.Error(err) },
+	})
+	require.NoError(t, err)
+	value := make([]byte, 2*portionBytes)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(value)
+	require.NoError(t, db.Set(AppendVersion([]byte("key"), 1, 0), value, NoSync))
+	require.NoError(t, db.Flush())
+	require.NoError(t, db.Close())
+	require.Empty(t, fs.sizes)
+}
+
 // A flush takes a disk with a known limit in steps of its allowance, even if its values are larger.
 func TestPortionsFollowTheLimit(t *testing.T) {
 	flush := func(limits headroom.Limits) []int64 {

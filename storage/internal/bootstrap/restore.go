@@ -284,7 +284,7 @@ func restoreState(ctx context.Context, cfg RestoreConfig, dir *datadir.Dir) (Res
 	breaker := engine.NewBreaker(func(err error) error { return fmt.Errorf("%w: %w", errUnwritable, err) })
 	err := breaker.Do(func() error {
 		db, err := engine.Open(engine.Config{
-			Dir: dir.StateDir(), FS: cfg.FS, MemTableBytes: cfg.memTableBytes(),
+			Dir: dir.StateDir(), FS: cfg.FS, MemTableBytes: cfg.memTableBytes(), IsUnpaced: true,
 			CacheBytes: restoreCacheBytes + 2*int64(cfg.memTableBytes()), // Pebble counts the memtables too.
 			Logger:     cfg.Logger, Fatal: breaker.Fatal,
 		})
