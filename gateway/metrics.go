@@ -115,6 +115,9 @@ func registerMemoryMetrics(reg prometheus.Registerer, b *memory.Budget) {
 	auto.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pebbledash_gateway_request_memory_bytes", Help: "Memory that requests have claimed.",
 	}, func() float64 { return float64(b.UsedBytes()) })
+	auto.NewCounterFunc(prometheus.CounterOpts{
+		Name: "pebbledash_gateway_request_memory_claimed_bytes_total", Help: "Sum of all memory that requests have claimed.",
+	}, func() float64 { return float64(b.ClaimedBytes()) })
 	auto.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pebbledash_gateway_request_memory_waiters", Help: "Requests that wait for memory.",
 	}, func() float64 { return float64(b.NumWaiting()) })

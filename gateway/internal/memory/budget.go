@@ -35,7 +35,9 @@ type Budget struct {
 	// releasedBytes counts what requests have freed since waiting claims last got a chance by that.
 	releasedBytes int
 	numRefused    int
-	light         lightFlows
+	// claimedBytes sums all growth of claims and requests.
+	claimedBytes int
+	light        lightFlows
 	// mayGrant is set if a waiting claim might fit now.
 	mayGrant bool
 }
@@ -74,6 +76,13 @@ func (b *Budget) UsedBytes() (sum int) {
 		sum += bytes
 	}
 	return sum + b.requests.bytes + b.uploads.bytes + b.heads.bytes
+}
+
+// ClaimedBytes returns the sum of all that claims, requests and uploads have ever taken.
+func (b *Budget) ClaimedBytes() int {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.claimedBytes
 }
 
 // NumWaiting returns the number of waiting claims and uploads, including those of CountQueued.

@@ -112,6 +112,7 @@ func (c *Claim) holdLocked(k kind, bytes int) {
 	if bytes < c.heldBytes || (k != c.kind && c.heldBytes > 0) {
 		c.budget.mayGrant = true
 	}
+	c.budget.claimedBytes += max(bytes-c.heldBytes, 0) * c.copies
 	c.countLocked(-c.heldBytes)
 	c.kind = k
 	c.heldBytes = bytes

@@ -72,6 +72,9 @@ func (r *Request) grow(b *Budget, p *pool, flow uint64, bytes int) bool {
 
 // holdLocked makes r hold the given bytes of p, instead of what it holds. b and p may be nil if bytes is 0.
 func (r *Request) holdLocked(b *Budget, p *pool, flow uint64, bytes int) {
+	if bytes > r.bytes {
+		b.claimedBytes += bytes - r.bytes
+	}
 	if r.bytes > 0 {
 		r.pool.add(r.flow, -r.bytes)
 	}
