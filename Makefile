@@ -272,8 +272,10 @@ bench-%: ## one mode of benchmarks/README.md, such as bench-pods (BENCH=...)
 	benchmarks/run.sh $(*:report=page) $(BENCH)
 overload: build
 	$(SUITE) $(E2E)/overload -limit-mib=1024 -data-mib=5000 -crowd=4s
+CROWDS = PEBBLEDASH_SEED=$(or $(FIRST),1) $(SUITE) $(E2E)/crowds -run TestDraws -parallel $(or $(PARALLEL),1) -seeds '$(SEEDS)' $(ARGS)
 crowds: build
-	PEBBLEDASH_SEED=$(or $(FIRST),1) $(SUITE) $(E2E)/crowds -run TestDraws -parallel $(or $(PARALLEL),1) -draws $(or $(DRAWS),8) \
-		-seeds '$(SEEDS)' $(ARGS)
+	$(CROWDS) -draws $(or $(DRAWS),8)
+row-crowds: build
+	$(CROWDS) -draws $(or $(DRAWS),60) -rows
 profile:
 	benchmarks/profile.sh

@@ -14,7 +14,7 @@
 //
 //	make crowds DRAWS=60 FIRST=1 PARALLEL=2
 //	make crowds SEEDS=7,12
-//	make crowds DRAWS=60 ARGS=-rows
+//	make row-crowds
 //	go test ./cmd/pebbledash/e2e/crowds -v -run TestDraws -draws=60 -describe
 //
 // # Files

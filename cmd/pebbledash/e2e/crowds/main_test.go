@@ -68,8 +68,8 @@ func TestDraws(t *testing.T) {
 			findings := tr.run(ctx)
 			report := fmt.Sprintf("%s\n%s", tr.draw, strings.Join(tr.evidence, "\n"))
 			if len(findings) > 0 {
-				t.Fatalf("%s\nFAILED: %s\nlogs: %s\nrepeat: %s=%s make -o build crowds SEEDS=%d%s",
-					report, strings.Join(findings, "\nFAILED: "), tr.logs, server.BinaryVariable, program, seed, either(*rowsFlag, " ARGS=-rows", ""))
+				t.Fatalf("%s\nFAILED: %s\nlogs: %s\nrepeat: %s=%s make -o build %s SEEDS=%d",
+					report, strings.Join(findings, "\nFAILED: "), tr.logs, server.BinaryVariable, program, either(*rowsFlag, "row-crowds", "crowds"), seed)
 			}
 			if *keepFlag {
 				report += "\nlogs: " + tr.logs
