@@ -33,6 +33,9 @@ func (sc *Scanner) RowsWalked() int { return rowsWalked(sc.it) }
 // NumGaps returns the number of known gaps.
 func (s *Store) NumGaps() int { return len(s.gaps.known) }
 
+// DisableGaps makes the store do without gaps, until the next raft snapshot.
+func (s *Store) DisableGaps() { s.gaps.reset(Latest) }
+
 // NoteGapAround notes a gap, and calls fn after the check of the revision index.
 func (s *Store) NoteGapAround(start, end string, fn func()) {
 	s.gaps.beginNote(gap{start: start, end: end, since: s.Revision(), rows: 1000}, 0)
