@@ -39,7 +39,7 @@ func Losses(value []byte) []Loss {
 	}
 	var l losses
 	if typ, ok := scheme.Scheme.AllKnownTypes()[envelope.GroupVersionKind()]; ok {
-		l.message("", typ, envelope.Raw)
+		l.message(make([]reflect.StructTag, 0, usualDepth), typ, envelope.Raw)
 	}
 	return l
 }
@@ -62,8 +62,22 @@ func MayHideChange(before, after []byte) bool {
 
 type losses []Loss
 
+// usualDepth is the nesting that few objects exceed.
+const usualDepth = 16
+
+// pathOf returns the path of a field, from the tags of the fields that lead to it. Only a loss needs it.
+func pathOf(tags []reflect.StructTag) string {
+	var names []string
+	for _, tag := range tags {
+		if name, _, _ := strings.Cut(tag.Get("json"), ","); name != "" {
+			names = append(names, name)
+		}
+	}
+	return strings.Join(names, ".")
+}
+
 // message checks an encoded protobuf message, and records a Loss for each field that the Go struct type lacks.
-func (l *losses) message(path string, typ reflect.Type, message []byte) {
+func (l *losses) message(path []reflect.StructTag, typ reflect.Type, message []byte) {
 	fields := protobufFields(typ)
 	if len(fields) == 0 {
 		return // The type has a custom encoding, as Time and Quantity do.
@@ -77,20 +91,18 @@ func (l *losses) message(path string, typ reflect.Type, message []byte) {
 		message = message[n:]
 		field, known := fields[number]
 		switch {
+		case known && field.Name == "Status" && pathOf(append(path, field.Tag)) == "status":
 		case known:
-			name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
-			fieldPath := strings.Trim(path+"."+name, ".")
-			if _, content := find(encoded, number); fieldPath != "status" {
-				l.value(fieldPath, field.Type, content)
-			}
+			_, content := find(encoded, number)
+			l.value(append(path, field.Tag), field.Type, content)
 		case number != metaClusterName || typ != reflect.TypeFor[metav1.ObjectMeta]():
-			reason := fmt.Sprintf("this program does not know field %d of %s", number, cmp.Or(path, typ.Name()))
+			reason := fmt.Sprintf("this program does not know field %d of %s", number, cmp.Or(pathOf(path), typ.Name()))
 			*l = append(*l, Loss{reason, string(encoded)})
 		}
 	}
 }
 
-func (l *losses) value(path string, typ reflect.Type, content []byte) {
+func (l *losses) value(path []reflect.StructTag, typ reflect.Type, content []byte) {
 	switch typ.Kind() {
 	case reflect.Pointer, reflect.Slice:
 		l.value(path, typ.Elem(), content)
@@ -105,7 +117,7 @@ func (l *losses) value(path string, typ reflect.Type, content []byte) {
 		l.message(path, typ, content)
 	case reflect.String:
 		if !utf8.Valid(content) {
-			*l = append(*l, Loss{path + " is not UTF-8", string(content)})
+			*l = append(*l, Loss{pathOf(path) + " is not UTF-8", string(content)})
 		}
 	default:
 	}

@@ -2,6 +2,7 @@ package objects
 
 import (
 	"bytes"
+	"encoding/json"
 	"reflect"
 	"slices"
 	"time"
@@ -28,8 +29,13 @@ func (m Manager) String() string {
 	return m.Name
 }
 
-func managerOf(e metav1.ManagedFieldsEntry) Manager {
-	return Manager{Name: e.Manager, Operation: string(e.Operation), Subresource: e.Subresource}
+// A managedEntry is an item of an object's managedFields.
+type managedEntry struct {
+	Manager
+	// time is nil if the entry has none.
+	time *metav1.Time
+	// fields is the entry's fieldsV1.
+	fields any
 }
 
 const (
@@ -46,7 +52,7 @@ const (
 
 // Managers returns the field managers that changed prev into obj, or nil if they are unknown. prev may be nil.
 func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
-	var old []metav1.ManagedFieldsEntry
+	var old []managedEntry
 	since := obj.GetCreationTimestamp().Add(-maxCreateDelay)
 	if prev != nil {
 		if MarksForDeletion(prev, obj) {
@@ -56,25 +62,25 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 		since = time.Time{}
 	}
 	for _, e := range old {
-		if e.Time != nil && e.Time.After(since) {
-			since = e.Time.Time
+		if e.time != nil && e.time.After(since) {
+			since = e.time.Time
 		}
 	}
 	// Drop the managedFields entries that are too old to come from this write. Keep entries without a timestamp,
 	// because a write to the scale subresource records no time.
-	recent := slices.DeleteFunc(managedFieldsOf(obj), func(e metav1.ManagedFieldsEntry) bool {
-		return e.Manager == placeholderManager || (e.Time != nil && e.Time.Time.Before(since))
+	recent := slices.DeleteFunc(managedFieldsOf(obj), func(e managedEntry) bool {
+		return e.Name == placeholderManager || (e.time != nil && e.time.Time.Before(since))
 	})
-	add := func(wrote func(metav1.ManagedFieldsEntry) bool) {
+	add := func(wrote func(managedEntry) bool) {
 		for _, e := range recent {
-			if m := managerOf(e); !slices.Contains(all, m) && wrote(e) {
-				all = append(all, m)
+			if !slices.Contains(all, e.Manager) && wrote(e) {
+				all = append(all, e.Manager)
 			}
 		}
 	}
-	add(func(e metav1.ManagedFieldsEntry) bool {
-		return (prev != nil || e.Subresource != "scale") && !slices.ContainsFunc(old, func(o metav1.ManagedFieldsEntry) bool {
-			return managerOf(o) == managerOf(e) && o.Time.Equal(e.Time)
+	add(func(e managedEntry) bool {
+		return (prev != nil || e.Subresource != "scale") && !slices.ContainsFunc(old, func(o managedEntry) bool {
+			return o.Manager == e.Manager && o.time.Equal(e.time)
 		})
 	})
 	if len(all) > 0 || prev == nil {
@@ -85,20 +91,40 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 	}
 	// No recent entry has a new timestamp. This can happen if two writes fall in the same second. Assume that the
 	// writer is the manager that owns the changed fields.
-	add(func(e metav1.ManagedFieldsEntry) bool { return ownsChange(e, prev, obj) })
+	add(func(e managedEntry) bool { return ownsChange(e, prev, obj) })
 	if len(all) > 1 {
 		return nil
 	}
 	return all
 }
 
-// managedFieldsOf returns an object's managedFields, or nil if they are too many to search.
-func managedFieldsOf(obj *unstructured.Unstructured) []metav1.ManagedFieldsEntry {
+// managedFieldsOf returns an object's managedFields, or nil if they are malformed or too many to search. Unlike
+// GetManagedFields, it does not encode their sets of fields, which are often half of the object.
+func managedFieldsOf(obj *unstructured.Unstructured) []managedEntry {
 	field, _, _ := unstructured.NestedFieldNoCopy(obj.Object, "metadata", "managedFields")
-	if entries, _ := field.([]any); len(entries) > maxSearchedItems {
+	items, _ := field.([]any)
+	if len(items) > maxSearchedItems {
 		return nil
 	}
-	return obj.GetManagedFields()
+	all := make([]managedEntry, len(items))
+	for i, item := range items {
+		entry, isValid := item.(map[string]any)
+		text := func(name string) string {
+			s, ok := entry[name].(string)
+			isValid = isValid && (ok || entry[name] == nil)
+			return s
+		}
+		all[i] = managedEntry{Manager: Manager{text("manager"), text("operation"), text("subresource")}, fields: entry["fieldsV1"]}
+		if entry["time"] != nil {
+			at, err := time.Parse(time.RFC3339, text("time"))
+			isValid = isValid && err == nil
+			all[i].time = &metav1.Time{Time: at}
+		}
+		if !isValid {
+			return nil
+		}
+	}
+	return all
 }
 
 func nodeOf(pod *unstructured.Unstructured) string {
@@ -113,9 +139,10 @@ func MarksForDeletion(prev, obj *unstructured.Unstructured) bool {
 }
 
 // ownsChange reports whether the entry e owns a field whose value has changed.
-func ownsChange(e metav1.ManagedFieldsEntry, before, after *unstructured.Unstructured) bool {
+func ownsChange(e managedEntry, before, after *unstructured.Unstructured) bool {
 	var owned fieldpath.Set
-	if e.FieldsV1 == nil || owned.FromJSON(bytes.NewReader(e.FieldsV1.GetRawBytes())) != nil {
+	text, err := json.Marshal(e.fields)
+	if e.fields == nil || err != nil || owned.FromJSON(bytes.NewReader(text)) != nil {
 		return false
 	}
 	return changedIn(&owned, before.Object, after.Object)

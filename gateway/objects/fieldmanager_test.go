@@ -10,6 +10,27 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
+// The field managers and the losses of an object are needed for each version in a list.
+func TestFieldsCostNoAllocations(t *testing.T) {
+	allocations := func(containers int) float64 {
+		var items, fields []string
+		for i := range containers {
+			items = append(items, fmt.Sprintf(`{"name":"c%d","image":"i"}`, i))
+			fields = append(fields, fmt.Sprintf(`"f:%d":{}`, i))
+		}
+		value := stored(t, fmt.Sprintf(`{"apiVersion":"v1","kind":"Pod","metadata":{"managedFields":[{"manager":"a","fieldsV1":{%s}}]},
+			"spec":{"containers":[%s]}}`, strings.Join(fields, ","), strings.Join(items, ",")))
+		obj, err := objects.Decode(value)
+		require.NoError(t, err)
+		require.Len(t, objects.Managers(nil, obj), 1)
+		return testing.AllocsPerRun(10, func() {
+			objects.Managers(nil, obj)
+			objects.Losses(value)
+		})
+	}
+	require.Less(t, allocations(100), allocations(1)+10)
+}
+
 func TestManagers(t *testing.T) {
 	const (
 		image    = `{"f:spec":{"f:template":{"f:spec":{"f:containers":{"k:{\"name\":\"a\"}":{".":{},"f:image":{}}}}}}}`

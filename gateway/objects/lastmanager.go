@@ -29,7 +29,7 @@ func lastManager(value []byte) string {
 	case bytes.HasPrefix(value, cborMagic):
 		if obj, err := DecodeLimited(value); err == nil {
 			for _, e := range managedFieldsOf(obj) {
-				newest.add(e.Manager, secondsOf(e.Time))
+				newest.add(e.Name, secondsOf(e.time))
 			}
 		}
 	case bytes.HasPrefix(value, []byte("{")):
