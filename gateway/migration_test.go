@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -18,9 +19,14 @@ import (
 
 // Begin must refuse to migrate into a cluster that is in use. It must not block that cluster's writes even briefly,
 // because a crash at that point would leave them blocked.
+// unlistedLeases is a store whose leases are too many to list.
+type unlistedLeases struct{ *fakeStore }
+
+func (unlistedLeases) Leases(context.Context) ([]int64, error) { return nil, context.DeadlineExceeded }
+
 func TestBeginRefusesClusterInUse(t *testing.T) {
 	store := newFakeStore()
-	_, addr := serve(t, Config{}, store)
+	_, addr := serve(t, Config{}, unlistedLeases{store})
 	_, err := migrationpb.NewMigrationClient(dial(t, addr)).Begin(testContext(t), &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: 1}})
 	require.ErrorContains(t, err, "must be a new, unused cluster")
 	changes, _, err := store.Records(member.MigrationTable)

@@ -183,6 +183,9 @@ func (s *Server) contents(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	if revision > mvcc.FirstRevision || s.Store.Compacted() > 0 {
+		return fmt.Sprintf("reached revision %d", revision), nil
+	}
 	leases, err := s.Store.Leases(ctx)
 	if err != nil {
 		return "", err
@@ -191,8 +194,6 @@ func (s *Server) contents(ctx context.Context) (string, error) {
 	switch {
 	case err != nil:
 		return "", err
-	case revision > mvcc.FirstRevision || s.Store.Compacted() > 0:
-		return fmt.Sprintf("reached revision %d", revision), nil
 	case len(leases) > 0:
 		return fmt.Sprintf("%d leases", len(leases)), nil
 	case len(accounts) > 0:
