@@ -39,7 +39,9 @@ type VersionsRequest struct {
 	// changed leaves out keys that have not changed after from. Older members ignore it.
 	Changed bool `protobuf:"varint,7,opt,name=changed,proto3" json:"changed,omitempty"`
 	// authors asks for the authors of each version. Older members ignore it.
-	Authors       bool `protobuf:"varint,8,opt,name=authors,proto3" json:"authors,omitempty"`
+	Authors bool `protobuf:"varint,8,opt,name=authors,proto3" json:"authors,omitempty"`
+	// limit ends the answer after that many versions, unless it is 0. Older members ignore it.
+	Limit         uint32 `protobuf:"varint,9,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -128,6 +130,13 @@ func (x *VersionsRequest) GetAuthors() bool {
 		return x.Authors
 	}
 	return false
+}
+
+func (x *VersionsRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
 }
 
 // Moment is a place in the history.
@@ -1424,7 +1433,7 @@ var File_gateway_historypb_history_proto protoreflect.FileDescriptor
 
 const file_gateway_historypb_history_proto_rawDesc = "" +
 	"\n" +
-	"\x1fgateway/historypb/history.proto\x12\x15pebbledash.history.v1\"\x98\x02\n" +
+	"\x1fgateway/historypb/history.proto\x12\x15pebbledash.history.v1\"\xae\x02\n" +
 	"\x0fVersionsRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\trange_end\x18\x02 \x01(\fR\brangeEnd\x12\x1c\n" +
@@ -1433,7 +1442,8 @@ const file_gateway_historypb_history_proto_rawDesc = "" +
 	"\x02to\x18\x05 \x01(\v2\x1d.pebbledash.history.v1.MomentR\x02to\x12\"\n" +
 	"\fserializable\x18\x06 \x01(\bR\fserializable\x12\x18\n" +
 	"\achanged\x18\a \x01(\bR\achanged\x12\x18\n" +
-	"\aauthors\x18\b \x01(\bR\aauthors\"B\n" +
+	"\aauthors\x18\b \x01(\bR\aauthors\x12\x14\n" +
+	"\x05limit\x18\t \x01(\rR\x05limit\"B\n" +
 	"\x06Moment\x12\x1c\n" +
 	"\brevision\x18\x01 \x01(\x03H\x00R\brevision\x12\x14\n" +
 	"\x04time\x18\x02 \x01(\x03H\x00R\x04timeB\x04\n" +

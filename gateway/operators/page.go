@@ -34,9 +34,6 @@ const (
 	// scanBytes limits how many bytes are read to fill one page. It bounds the work when a label selector matches few
 	// objects.
 	scanBytes = 64 << 20
-	// maxSmallPageVersions is the largest page size for which the history is read in small batches (see
-	// member.VersionsRequest.SmallBatches).
-	maxSmallPageVersions = 20
 )
 
 // errFull stops the read once a page is full.
@@ -154,7 +151,7 @@ func (p *page) scan(
 
 // versionsRequest builds the VersionsRequest for the query's key range.
 func (p *page) versionsRequest() member.VersionsRequest {
-	r := member.VersionsRequest{From: p.from, To: p.to, ChangedOnly: p.changed, SmallBatches: p.limit <= maxSmallPageVersions, Visible: p.visible}
+	r := member.VersionsRequest{From: p.from, To: p.to, ChangedOnly: p.changed, SmallBatches: p.limit <= historysvc.MaxFewVersions, Visible: p.visible}
 	ref := objectRef{path: p.path, namespace: p.namespace, name: p.name}
 	switch {
 	case p.path == "":

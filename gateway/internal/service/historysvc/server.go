@@ -3,6 +3,7 @@ package historysvc
 import (
 	"cmp"
 	"context"
+	"errors"
 	"strings"
 	"time"
 
@@ -27,7 +28,12 @@ const (
 	maxHistoryReads = 4
 	// historyBytes is the memory that a read of the history claims.
 	historyBytes = 32 << 20
+	// MaxFewVersions is the largest limit of a request that is read with member.VersionsRequest.SmallBatches.
+	MaxFewVersions = 20
 )
+
+// errLimitReached ends a read early.
+var errLimitReached = errors.New("historysvc: the answer has reached its limit")
 
 // NewQueue returns the queue for Server.Turns.
 func NewQueue(base *service.Base) *turn.Queue {
@@ -83,6 +89,7 @@ func (s *Server) Versions(r *historypb.VersionsRequest, stream versionsStream) e
 	}
 	chunk := new(historypb.VersionsResponse)
 	bytes := 0
+	numVersions := int64(0)
 	var last *historypb.Version
 	authors := AuthorsFor(by, s.Authors)
 	err = s.ReadVersions(ctx, by, req,
@@ -95,6 +102,9 @@ func (s *Server) Versions(r *historypb.VersionsRequest, stream versionsStream) e
 				v.Authors, last = authors(last, v), v
 			}
 			chunk.Versions = append(chunk.Versions, v)
+			if numVersions++; numVersions == int64(r.Limit) {
+				return errLimitReached
+			}
 			if bytes += proto.Size(v); bytes < s.StreamChunkBytes {
 				return nil
 			}
@@ -103,7 +113,7 @@ func (s *Server) Versions(r *historypb.VersionsRequest, stream versionsStream) e
 			bytes = 0
 			return send(fullChunk)
 		})
-	if err == nil && len(chunk.Versions) > 0 {
+	if errors.Is(err, errLimitReached) || (err == nil && len(chunk.Versions) > 0) {
 		err = send(chunk)
 	}
 	return err
@@ -168,6 +178,7 @@ func toVersions(r *historypb.VersionsRequest) (*member.VersionsRequest, error) {
 		}
 	}
 	to := &member.VersionsRequest{Key: r.Key, End: r.RangeEnd, Namespace: r.Namespace, Serializable: r.Serializable, ChangedOnly: r.Changed}
+	to.SmallBatches = r.Limit > 0 && r.Limit <= MaxFewVersions
 	var errs [2]error
 	to.From, errs[0] = toMoment(r.From)
 	to.To, errs[1] = toMoment(r.To)

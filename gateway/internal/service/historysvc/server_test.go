@@ -86,6 +86,41 @@ func TestCorruptAlarmWhileHistoryWaits(t *testing.T) {
 	})
 }
 
+// endlessHistory is a Store with any number of versions. It requires small batches.
+type endlessHistory struct{ t *testing.T }
+
+func (h endlessHistory) Versions(
+	_ context.Context, r *member.VersionsRequest, begin func(*member.VersionsHead) error, emit func(*member.PastVersion) error,
+) error {
+	require.True(h.t, r.SmallBatches)
+	err := begin(&member.VersionsHead{})
+	for err == nil {
+		err = emit(&member.PastVersion{})
+	}
+	return err
+}
+
+type countingStream struct {
+	discardingStream
+	versions int
+}
+
+func (s *countingStream) Send(r *historypb.VersionsResponse) error {
+	s.versions += len(r.Versions)
+	require.LessOrEqual(s.t, s.versions, 3)
+	return nil
+}
+
+func TestVersionsLimit(t *testing.T) {
+	s := newServer(t, nil)
+	s.Store = endlessHistory{t}
+	for _, s.StreamChunkBytes = range []int{0, 1 << 20} {
+		stream := &countingStream{discardingStream: discardingStream{t: t}}
+		require.NoError(t, s.Versions(&historypb.VersionsRequest{Key: []byte("a"), Limit: 3}, stream))
+		require.Equal(t, 3, stream.versions)
+	}
+}
+
 func TestVersionsRequestValidation(t *testing.T) {
 	s := newServer(t, func() {})
 	revision := func(n int64) *historypb.Moment {

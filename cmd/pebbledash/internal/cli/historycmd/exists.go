@@ -27,6 +27,7 @@ func (hr *historyReader) mayExist(t target) (ok bool, hint string, err error) {
 	reader.onlyChanged = false
 	reader.withAuthors = false
 	reader.decrypter = nil
+	t.firstOnly = true
 	err = reader.versions(t, func(*historypb.Version) error { return errFound })
 	if errors.Is(err, errFound) || isForbidden(err) {
 		return true, "", nil

@@ -123,7 +123,7 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 			selectedFields[name] = value
 		}
 	}
-	options := metav1.ListOptions{FieldSelector: selectedFields.AsSelector().String()}
+	options := metav1.ListOptions{FieldSelector: selectedFields.AsSelector().String(), Limit: int64(t.limit())}
 	for first := true; first || options.Continue != ""; first = false {
 		list, err := k.list(ctx, t.kubeNamespace, options)
 		if err != nil {

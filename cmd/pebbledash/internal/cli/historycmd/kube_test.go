@@ -88,6 +88,25 @@ func TestResourceOfSelector(t *testing.T) {
 	}
 }
 
+// A check that a name exists asks for one version, unless it would have to skip some.
+func TestCheckOfExistenceHasLimit(t *testing.T) {
+	limits := make(chan string, 3)
+	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		limits <- r.URL.Query().Get("limit")
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(v1alpha1.ObjectVersionList{})
+	}))
+	defer api.Close()
+	k, err := newKubeHistory(&rest.Config{Host: api.URL}, "/registry")
+	require.NoError(t, err)
+	reader := historyReader{kube: k, ctx: t.Context()}
+	for _, checked := range []target{{resource: "pods", fallback: &target{resource: "pods"}}, {resource: "pods", shallow: true}} {
+		_, _, err = reader.mayExist(checked)
+		require.NoError(t, err)
+	}
+	require.Equal(t, []string{"1", "1", ""}, []string{<-limits, <-limits, <-limits})
+}
+
 // A read through kube-apiserver comes in pages. If the history loses its oldest versions between two pages, the
 // reader must report the history's new start.
 func TestHistoryShrinksBetweenPages(t *testing.T) {

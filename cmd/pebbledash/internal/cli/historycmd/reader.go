@@ -151,7 +151,9 @@ func (hr *historyReader) distinctVersions(targets []target, fn func(target, *his
 func (hr *historyReader) versions(t target, fn func(*historypb.Version) error) error {
 	found, err := hr.versionsOf(t, fn)
 	if err == nil && !found && t.fallback != nil {
-		_, err = hr.versionsOf(*t.fallback, fn)
+		fallback := *t.fallback
+		fallback.firstOnly = t.firstOnly
+		_, err = hr.versionsOf(fallback, fn)
 	}
 	return err
 }
@@ -177,7 +179,7 @@ func (hr *historyReader) versionsOf(t target, fn func(*historypb.Version) error)
 	defer cancel()
 	r := &historypb.VersionsRequest{
 		Key: []byte(t.key), RangeEnd: []byte(t.end), Namespace: t.namespace, From: hr.from, To: hr.to, Serializable: hr.serializable,
-		Changed: hr.onlyChanged, Authors: hr.withAuthors,
+		Changed: hr.onlyChanged, Authors: hr.withAuthors, Limit: t.limit(),
 	}
 	stream, err := historypb.NewHistoryClient(hr.conn).Versions(ctx, r)
 	if err != nil {

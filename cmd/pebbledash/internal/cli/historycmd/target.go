@@ -29,6 +29,8 @@ type target struct {
 	explicit bool
 	// shallow limits the range to direct children: keys with no further slash after the prefix.
 	shallow bool
+	// firstOnly lets the server leave out all versions but the first.
+	firstOnly bool
 
 	// These fields select the objects when the history is read through kube-apiserver. An empty field matches any
 	// value.
@@ -72,6 +74,14 @@ func objectKeyTarget(prefix route.Prefix, key string) target {
 		t.object = string(ref.Name)
 	}
 	return t
+}
+
+// limit returns the number of versions to ask for, or 0 for all.
+func (t *target) limit() uint32 {
+	if t.firstOnly && !t.shallow { // The server does not know which keys a shallow target has.
+		return 1
+	}
+	return 0
 }
 
 func (t *target) setResource(resource string) {
