@@ -63,8 +63,12 @@ func (s *Server) NewValueQueue() *turn.Queue {
 	return turn.NewQueue(turn.Config{
 		Turns:   min(max(s.memory.TotalBytes()/valueTurnBytes, 1), maxValueTurns),
 		Reserve: s.Reserve, ClaimBytes: valueClaimBytes, MaxUnsentBytes: maxUnsentValueBytes, Stopping: s.Stopping,
+		ReadIndex: s.store.ReadIndex, Registerer: s.cfg.Registerer, Name: "values",
 	})
 }
+
+// SearchQueue returns the queue of all searches. A search can take seconds, and must not delay the other reads of values.
+func (s *Server) SearchQueue() *turn.Queue { return s.search.Turns }
 
 // Purger is the part of *member.Member that the Purge service uses.
 type Purger = historysvc.Purger

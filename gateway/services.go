@@ -35,12 +35,14 @@ func (s *Server) registerServices() {
 	s.kv = s.newKVService()
 	s.history = &historysvc.Server{
 		Base: &s.Base, Store: s.store, Authors: s.cfg.Authors, StreamChunkBytes: s.cfg.StreamChunkBytes,
-		Turns: historysvc.NewQueue(&s.Base),
+		Turns: historysvc.NewQueue(&s.Base, s.store.ReadIndex, s.cfg.Registerer),
 	}
 	if s.cfg.Mirror != nil {
 		s.history.AwaitSource = s.cfg.Mirror.AwaitSource
 	}
-	s.search = &searchsvc.Server{Base: &s.Base, Planes: s.cfg.Planes, Search: s.cfg.Search, Turns: searchsvc.NewQueue(&s.Base)}
+	s.search = &searchsvc.Server{
+		Base: &s.Base, Planes: s.cfg.Planes, Search: s.cfg.Search, Turns: searchsvc.NewQueue(&s.Base, s.store.ReadIndex, s.cfg.Registerer),
+	}
 	lease := kvsvc.NewLeaseServer(s.kv, s.metrics.keepAliveFailures.receive, s.metrics.keepAliveFailures.send)
 	maintenance := s.newMaintenanceService()
 	migration := s.newMigrationService()

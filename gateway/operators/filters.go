@@ -12,8 +12,6 @@ import (
 	"k8s.io/apiserver/pkg/endpoints/filters/impersonation"
 	"k8s.io/apiserver/pkg/endpoints/request"
 	"k8s.io/apiserver/pkg/endpoints/responsewriter"
-
-	"github.com/pebbledash/pebbledash/gateway/internal/turn"
 )
 
 const (
@@ -24,15 +22,15 @@ const (
 )
 
 // withFilters returns a handler that checks and limits requests, and then passes them to h.
-func withFilters(h http.Handler, g *gate, valueTurns *turn.Queue, codecs runtime.NegotiatedSerializer, log *slog.Logger) http.Handler {
+func withFilters(h http.Handler, g *gate, cfg *Config, codecs runtime.NegotiatedSerializer) http.Handler {
 	// A request passes through these filters in reverse order: the last one listed runs first.
 	h = filters.WithAuthorization(h, g.authorizer, codecs)
 	// This filter makes g refuse "kubectl --as", which would otherwise be ignored.
 	h = impersonation.WithImpersonation(h, g.authorizer, codecs)
 	h = filters.WithWarningRecorder(h)
 	// Log panics here, because withLimits runs h in a new goroutine, whose stack withRecovery cannot log.
-	h = withPanicLog(h, log)
-	h = withLimits(h, valueTurns)
+	h = withPanicLog(h, cfg.Logger)
+	h = withLimits(h, cfg)
 	h = filters.WithAuthentication(h, g.authenticator, filters.Unauthorized(codecs), nil, nil)
 	h = filters.WithRequestDeadline(h, nil, nil, isWatch, codecs, requestTimeout)
 	h = filters.WithCacheControl(h)

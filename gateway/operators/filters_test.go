@@ -25,6 +25,8 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/internal/turn"
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/revline"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -33,12 +35,22 @@ const groupsPath = "/apis/pebbledash.github.io/v1alpha1/raftgroups"
 // newFilteredHandler puts the API's filters before a handler. Each caller belongs to the groups in its Group header.
 func newFilteredHandler(t *testing.T, log *slog.Logger, h http.HandlerFunc) http.Handler {
 	t.Helper()
+	return newQueuedHandler(t, &Config{ValueTurns: oneTurn(nil), Logger: log}, h)
+}
+
+func oneTurn(readIndex func(context.Context) (int64, error)) *turn.Queue {
+	return turn.NewQueue(turn.Config{Turns: 1, MaxUnsentBytes: maxUnsentBytes, ReadIndex: readIndex})
+}
+
+// newQueuedHandler is like newFilteredHandler, but uses the queues of cfg.
+func newQueuedHandler(t *testing.T, cfg *Config, h http.HandlerFunc) http.Handler {
+	t.Helper()
 	rt, err := newRouter(t.Context(), nil)
 	require.NoError(t, err)
 	login := authenticator.RequestFunc(func(r *http.Request) (*authenticator.Response, bool, error) {
 		return &authenticator.Response{User: &caller{DefaultInfo: user.DefaultInfo{Name: "ann", Groups: r.Header["Group"]}}}, true, nil
 	})
-	return withFilters(h, &gate{login, readOnly(nil)}, turn.NewQueue(turn.Config{Turns: 1, MaxUnsentBytes: maxUnsentBytes}), rt.codecs, log)
+	return withFilters(h, &gate{login, readOnly(nil)}, cfg, rt.codecs)
 }
 
 func send(ctx context.Context, h http.Handler, target string, header http.Header) *httptest.ResponseRecorder {
@@ -49,6 +61,48 @@ func send(ctx context.Context, h http.Handler, target string, header http.Header
 	}
 	h.ServeHTTP(w, r)
 	return w
+}
+
+const versionsPath = "/apis/pebbledash.github.io/v1alpha1/objectversions"
+
+func TestVersionsWaitForLeaderWithoutTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		elections := make(chan error)
+		turns := oneTurn(func(context.Context) (int64, error) { return 7, <-elections })
+		h := newQueuedHandler(t, &Config{ValueTurns: turns, Logger: slog.Default()}, func(_ http.ResponseWriter, r *http.Request) {
+			if revline.ReadIndexOf(r.Context()) != 7 {
+				t.Error("the handler lacks the read index")
+			}
+		})
+		codes := make(chan int)
+		for failure, want := range map[error]int{nil: http.StatusOK, group.ErrTimeout: http.StatusInternalServerError} {
+			go func() { codes <- send(t.Context(), h, versionsPath, nil).Code }()
+			synctest.Wait()
+			_, done, err := turns.Take(t.Context())
+			require.NoError(t, err)
+			done()
+			elections <- failure
+			require.Equal(t, want, <-codes)
+		}
+	})
+}
+
+func TestSearchTakesNoValueTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := &Config{ValueTurns: oneTurn(nil), SearchTurns: oneTurn(nil), Logger: slog.Default()}
+		h := newQueuedHandler(t, cfg, func(http.ResponseWriter, *http.Request) {})
+		_, done, err := cfg.ValueTurns.Take(t.Context())
+		require.NoError(t, err)
+		defer done()
+		for rest, want := range map[string]int{
+			"?fieldSelector=search=a":          http.StatusOK,
+			"?fieldSelector=resource=search":   http.StatusGatewayTimeout,
+			"?fieldSelector=search":            http.StatusGatewayTimeout,
+			"/pods:a:2?fieldSelector=search=a": http.StatusGatewayTimeout,
+		} {
+			require.Equal(t, want, send(t.Context(), h, versionsPath+rest, nil).Code, rest)
+		}
+	})
 }
 
 // TestRequestLimits fills all seats with handlers that ignore their deadlines, as the count of a large store does.

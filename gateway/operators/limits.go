@@ -7,8 +7,12 @@ import (
 	"slices"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"k8s.io/apimachinery/pkg/apis/meta/internalversion"
+	"k8s.io/apimachinery/pkg/fields"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apiserver/pkg/authentication/user"
+	"k8s.io/apiserver/pkg/endpoints/handlers/responsewriters"
 	"k8s.io/apiserver/pkg/endpoints/request"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/turn"
@@ -32,11 +36,11 @@ const timeoutBody = `{"kind":"Status","apiVersion":"v1","status":"Failure","reas
 
 // withLimits lets each request wait for a turn. It also sends an error when a request's deadline passes, even if the handler
 // is still busy. Watches have neither turns nor deadlines.
-func withLimits(next http.Handler, valueTurns *turn.Queue) http.Handler {
+func withLimits(next http.Handler, cfg *Config) http.Handler {
 	watches := make(chan struct{}, maxWatches)
-	userTurns := turn.NewQueue(turn.Config{Turns: maxRequests, MaxUnsentBytes: maxUnsentBytes})
+	userTurns := turn.NewQueue(turn.Config{Name: "api", Registerer: cfg.Registerer, Turns: maxRequests, MaxUnsentBytes: maxUnsentBytes})
 	// kube-apiserver probes this API as an administrator, and marks the APIService unavailable if a probe fails.
-	adminTurns := turn.NewQueue(turn.Config{Turns: maxRequests, MaxUnsentBytes: maxUnsentBytes})
+	adminTurns := turn.NewQueue(turn.Config{Name: "api_admin", Registerer: cfg.Registerer, Turns: maxRequests, MaxUnsentBytes: maxUnsentBytes})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		info, _ := request.RequestInfoFrom(r.Context())
 		userInfo, hasUser := request.UserFrom(r.Context())
@@ -49,14 +53,22 @@ func withLimits(next http.Handler, valueTurns *turn.Queue) http.Handler {
 			default:
 				refuse(w)
 			}
+		case info.Resource == versionsResource && isSearch(r, info):
+			serveInTurn(cfg.SearchTurns, next, w, r)
 		case info.Resource == versionsResource:
-			serveInTurn(valueTurns, next, w, r)
+			serveInTurn(cfg.ValueTurns, next, w, r)
 		case hasUser && slices.Contains(userInfo.GetGroups(), user.SystemPrivilegedGroup):
 			serveInTurn(adminTurns, next, w, r)
 		default:
 			serveInTurn(userTurns, next, w, r)
 		}
 	})
+}
+
+func isSearch(r *http.Request, info *request.RequestInfo) bool {
+	selector, _ := fields.ParseSelector(r.URL.Query().Get("fieldSelector")) // The handler reports an invalid one.
+	_, ok := searchOf(&internalversion.ListOptions{FieldSelector: selector})
+	return ok && info.Verb == "list"
 }
 
 func refuse(w http.ResponseWriter) {
@@ -75,11 +87,20 @@ func serveInTurn(q *turn.Queue, next http.Handler, w http.ResponseWriter, r *htt
 	defer markServed()
 	// TimeoutHandler runs this in a new goroutine, and keeps the response in memory.
 	handle := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		sent, err := q.Answer(r.Context(), func(ctx context.Context) int {
-			counted := &trackingWriter{ResponseWriter: w}
-			next.ServeHTTP(counted, r.WithContext(ctx))
-			return 2 * counted.bytes // The buffer grows by doubling.
-		})
+		ctx, err := q.AwaitLeader(r.Context())
+		if err != nil && r.Context().Err() == nil && !errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
+			failure := responsewriters.ErrorToAPIStatus(asStatus(err))
+			responsewriters.WriteRawJSON(int(failure.Code), failure, w)
+			return
+		}
+		var sent func()
+		if err == nil {
+			sent, err = q.Answer(ctx, func(ctx context.Context) int {
+				counted := &trackingWriter{ResponseWriter: w}
+				next.ServeHTTP(counted, r.WithContext(ctx))
+				return 2 * counted.bytes // The buffer grows by doubling.
+			})
+		}
 		switch {
 		case err == nil:
 			context.AfterFunc(served, sent)

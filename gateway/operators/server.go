@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/status"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apiserver/pkg/authentication/request/union"
@@ -44,6 +45,10 @@ type Config struct {
 	AcquireHistorySlot func(context.Context) (done func(), err error)
 	// ValueTurns is the queue of the requests for versions of objects; see gateway.Server.NewValueQueue.
 	ValueTurns *turn.Queue
+	// SearchTurns is the queue of searches; see gateway.Server.SearchQueue.
+	SearchTurns *turn.Queue
+	// Registerer gets the metrics of the other queues. It may be nil.
+	Registerer prometheus.Registerer
 	// Authors is a function that finds the Kubernetes users who may have made a change. It may be nil.
 	Authors historyclient.AuthorsFunc
 	// Search is the function that finds current objects. It is implemented by search.Searcher.Find.
@@ -125,7 +130,7 @@ func (s *Server) build(cfg *Config) error {
 	if err != nil {
 		return err
 	}
-	s.api = withRecovery(s.direct.withLogin(withFilters(rt, g, cfg.ValueTurns, rt.codecs, cfg.Logger)), cfg.Logger)
+	s.api = withRecovery(s.direct.withLogin(withFilters(rt, g, cfg, rt.codecs)), cfg.Logger)
 	return nil
 }
 

@@ -20,6 +20,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/inspect"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
 func withHistory(cfg *member.Config) {
@@ -70,6 +71,33 @@ func testHistory(t *testing.T) {
 	require.Less(t, len(a.history("/registry/pods/a")), 10)
 	_, err := a.fs.Stat("data/history")
 	require.ErrorIs(t, err, fs.ErrNotExist)
+}
+
+func TestReadsAtEarlierReadIndex(t *testing.T) { simulate(t, testReadsAtEarlierReadIndex) }
+
+// With a read index, linearizable reads need no leader, unless that revision is compacted.
+func testReadsAtEarlierReadIndex(t *testing.T) {
+	c := newCluster(t, 3, withHistory)
+	n := c.nodes[2]
+	compacted := n.put("k", "1")
+	written := n.put("k", "2")
+	n.do(&evaluate.Compact{Revision: written})
+	_, err := n.ReadIndex(t.Context())
+	require.NoError(t, err)
+	c.nodes[0].close()
+	c.nodes[1].close()
+	for readIndex, isServed := range map[int64]bool{0: false, compacted: false, written: true} {
+		ctx := revline.WithReadIndex(t.Context(), readIndex)
+		var value string
+		err := n.Versions(ctx, &member.VersionsRequest{Key: []byte("k")}, func(*member.VersionsHead) error { return nil },
+			func(v *member.PastVersion) error {
+				value = string(v.Value)
+				return nil
+			})
+		require.Equal(t, isServed, err == nil && value == "2", "%d: %v", readIndex, err)
+		revision, err := n.Scan(ctx, []byte("k"), nil, false, func(mvcc.Cursor) error { return nil })
+		require.Equal(t, isServed, err == nil && revision == written, "%d: %v", readIndex, err)
+	}
 }
 
 // history verifies the member's data directory, and returns the versions of key that are stored there.

@@ -158,6 +158,9 @@ func (rp *readPath) revision(ctx context.Context, groups mvcc.GroupSet, serializ
 // linearizableRevision returns a revision that includes every write acknowledged before the call. It waits until the
 // given groups have applied that revision on this member.
 func (rp *readPath) linearizableRevision(ctx context.Context, groups mvcc.GroupSet) (int64, error) {
+	if rev := revline.ReadIndexOf(ctx); rev > 0 && rev >= rp.replicas.Space.Compacted() {
+		return rev, nil
+	}
 	ctx, cancel := rp.env.WithRequestTimeout(ctx)
 	defer cancel()
 	p, err := rp.awaitPoint(ctx, groups)

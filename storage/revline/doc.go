@@ -11,11 +11,12 @@
 //
 // # Files
 //
-//	line.go     the Line: epochs, handing out revisions, the current and closed revisions, and calls of the Sink
-//	merge.go    the queues that hold the groups' events and merge them in revision order
-//	promise.go  the sequencer's promises, from which other members learn the closed revision
-//	wait.go     checking or waiting until a revision or a read's Point is applied
-//	metrics.go  metrics
+//	line.go        the Line: epochs, handing out revisions, the current and closed revisions, and calls of the Sink
+//	merge.go       the queues that hold the groups' events and merge them in revision order
+//	promise.go     the sequencer's promises, from which other members learn the closed revision
+//	wait.go        checking or waiting until a revision or a read's Point is applied
+//	read_index.go  a read index that a call has obtained before its reads
+//	metrics.go     metrics
 //
 // # Invariants
 //

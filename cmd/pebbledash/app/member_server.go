@@ -175,6 +175,7 @@ func (s *memberServer) openOperators() (err error) {
 		Source: s.member, AcquireHistorySlot: s.gateway.AcquireHistorySlot, Caller: s.gateway.Caller, Verify: env.VerifyClient, Routes: c.Routes,
 		Search: s.gateway.Search, Kubeconfig: c.OperatorsKubeconfig, CheckHost: s.gateway.CheckHost, Logger: env.Logger, Clock: env.Clock,
 		Authors: s.audit.authors, Planes: s.planes, PlaneUsage: s.meter.Usage, CheckComplete: s.gateway.CheckComplete, ValueTurns: valueTurns,
+		SearchTurns: s.gateway.SearchQueue(), Registerer: env.Registry,
 	})
 	if err != nil {
 		return err
@@ -186,11 +187,12 @@ func (s *memberServer) openOperators() (err error) {
 	}
 	pages, err := console.New(console.Config{
 		Source: s.member, API: s.operators.API(), Caller: s.operators.Caller, Planes: s.planes, Verify: env.VerifyClient, Name: c.Name,
-		QuotaBytes: cmp.Or(c.QuotaBytes, gateway.DefaultQuotaBytes), Gatherer: env.Registry,
+		QuotaBytes: cmp.Or(c.QuotaBytes, gateway.DefaultQuotaBytes), Registry: env.Registry,
 		Find: s.gateway.Find, Searcher: s.search, Shares: s.operators.Shares, Checkup: s.checkup.Load().Cluster,
 		PlaneResources: s.operators.PlaneResources, Banner: s.mirrorBanner,
 		CheckComplete: s.gateway.CheckComplete, ClientFlags: c.MirrorClientFlags, Kubeconfig: c.MirrorKubeconfig,
 		History: s.gateway.History, ValueTurns: valueTurns, Authors: s.audit.authors, Logger: env.Logger, Clock: env.Clock,
+		SearchTurns: s.gateway.SearchQueue(),
 	})
 	if err != nil {
 		return err

@@ -4,8 +4,11 @@ import (
 	"context"
 	"sync/atomic"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/sync/semaphore"
+
+	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
 // MaxWaiting bounds the calls that wait in one Queue.
@@ -25,6 +28,11 @@ type Config struct {
 	MaxUnsentBytes int
 	// Stopping ends all waits when it is closed.
 	Stopping <-chan struct{}
+	// ReadIndex is member.Member.ReadIndex. Without it, [Queue.AwaitLeader] does nothing.
+	ReadIndex func(context.Context) (revision int64, err error)
+	// Registerer gets the queue's metrics. Name is the value of their label "queue".
+	Registerer prometheus.Registerer
+	Name       string
 }
 
 // A Queue hands out turns.
@@ -34,11 +42,15 @@ type Queue struct {
 	running    chan struct{}
 	numWaiting atomic.Int32
 	unsent     *semaphore.Weighted
+	// unsentBytes is the used part of Queue.unsent.
+	unsentBytes atomic.Int64
 }
 
 // NewQueue returns a Queue whose turns are all free.
 func NewQueue(cfg Config) *Queue {
-	return &Queue{cfg: cfg, running: make(chan struct{}, cfg.Turns), unsent: semaphore.NewWeighted(int64(cfg.MaxUnsentBytes))}
+	q := &Queue{cfg: cfg, running: make(chan struct{}, cfg.Turns), unsent: semaphore.NewWeighted(int64(cfg.MaxUnsentBytes))}
+	q.register()
+	return q
 }
 
 // memoryKey marks the context of a call whose turn has claimed memory.
@@ -46,6 +58,23 @@ type memoryKey struct{}
 
 // HasMemory reports whether ctx belongs to a turn that has claimed memory.
 func HasMemory(ctx context.Context) bool { return ctx.Value(memoryKey{}) != nil }
+
+// AwaitLeader waits for a read index, and returns a context whose linearizable reads use it. Call it before the turn. The call
+// counts as waiting meanwhile.
+func (q *Queue) AwaitLeader(ctx context.Context) (context.Context, error) {
+	if q.cfg.ReadIndex == nil || revline.ReadIndexOf(ctx) > 0 {
+		return ctx, nil
+	}
+	defer q.numWaiting.Add(-1)
+	if q.numWaiting.Add(1) > MaxWaiting {
+		return nil, rpctypes.ErrGRPCRequestTooManyRequests
+	}
+	revision, err := q.cfg.ReadIndex(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return revline.WithReadIndex(ctx, revision), nil
+}
 
 // Take waits for a turn and its memory, unless ctx has both. The caller must call done afterwards. The error is that of ctx,
 // or a gRPC status.
@@ -99,5 +128,9 @@ func (q *Queue) Answer(ctx context.Context, build func(context.Context) (bytes i
 	if err := q.unsent.Acquire(ctx, bytes); err != nil {
 		return nil, err
 	}
-	return func() { q.unsent.Release(bytes) }, nil
+	q.unsentBytes.Add(bytes)
+	return func() {
+		q.unsentBytes.Add(-bytes)
+		q.unsent.Release(bytes)
+	}, nil
 }

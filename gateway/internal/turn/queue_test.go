@@ -7,6 +7,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
@@ -45,6 +46,39 @@ func TestCrowdWaitsWithoutMemory(t *testing.T) {
 		}
 		synctest.Wait()
 		require.Zero(t, claimed.Load())
+	})
+}
+
+func TestMetrics(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		reg := prometheus.NewRegistry()
+		q := NewQueue(Config{Name: "a", Registerer: reg, Turns: 1, MaxUnsentBytes: 1 << 20, ReadIndex: func(ctx context.Context) (int64, error) {
+			<-ctx.Done()
+			return 0, ctx.Err()
+		}})
+		gauges := func() []float64 {
+			synctest.Wait()
+			families, err := reg.Gather()
+			require.NoError(t, err)
+			all := map[string]float64{}
+			for _, f := range families {
+				all[f.GetName()] = f.Metric[0].GetGauge().GetValue()
+			}
+			return []float64{all["pebbledash_turn_running_calls"], all["pebbledash_turn_waiting_calls"], all["pebbledash_turn_unsent_bytes"]}
+		}
+		sent, err := q.Answer(t.Context(), func(context.Context) int { return 5 })
+		require.NoError(t, err)
+		ctx, cancel := context.WithCancel(t.Context())
+		_, done, err := q.Take(ctx)
+		require.NoError(t, err)
+		go func() { _, _, _ = q.Take(ctx) }()
+		go func() { _, _ = q.AwaitLeader(ctx) }()
+		require.Equal(t, []float64{1, 2, callBytes + 5}, gauges())
+		cancel()
+		synctest.Wait()
+		done()
+		sent()
+		require.Equal(t, []float64{0, 0, 0}, gauges())
 	})
 }
 

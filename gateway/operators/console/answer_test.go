@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/test/bufconn"
 	corev1 "k8s.io/api/core/v1"
@@ -21,6 +22,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/internal/turn"
+	"github.com/pebbledash/pebbledash/gateway/searchpb"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -40,8 +42,12 @@ func (timelessSource) RevisionTime(context.Context, int64) (time.Time, error) {
 func newPages(t *testing.T, turns *turn.Queue, values ...[]byte) http.Handler {
 	t.Helper()
 	pages, err := New(Config{
-		Source: timelessSource{}, ValueTurns: turns, Planes: route.NewPlanes("/registry"), Logger: slog.Default(), Clock: clock.Real{},
-		Caller: func(*http.Request) (gateway.Caller, error) { return gateway.Caller{}, nil },
+		Source: timelessSource{}, ValueTurns: turns, SearchTurns: oneTurn(), Planes: route.NewPlanes("/registry"), Logger: slog.Default(), Clock: clock.Real{},
+		Registry: prometheus.NewRegistry(),
+		Caller:   func(*http.Request) (gateway.Caller, error) { return gateway.Caller{}, nil },
+		Find: func(context.Context, gateway.Caller, *searchpb.FindRequest) (*searchpb.FindResponse, error) {
+			return &searchpb.FindResponse{}, nil
+		},
 		History: func(_ context.Context, _ gateway.Caller, r *member.VersionsRequest, begin func(*historypb.Head) error, emit func(*historypb.Version) error) error {
 			last := int64(len(values)) + 1
 			err := begin(&historypb.Head{Revision: last, From: r.From.Revision, To: last})
@@ -83,6 +89,17 @@ func TestPagesWaitForTheirTurn(t *testing.T) {
 		for range cap(codes) {
 			require.Equal(t, http.StatusOK, <-codes)
 		}
+	})
+}
+
+func TestSearchTakesNoValueTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		turns := oneTurn()
+		_, _, err := turns.Take(t.Context())
+		require.NoError(t, err)
+		w := httptest.NewRecorder()
+		newPages(t, turns).ServeHTTP(w, localRequest(t.Context(), "find?q=a"))
+		require.Equal(t, http.StatusOK, w.Code)
 	})
 }
 

@@ -67,12 +67,15 @@ type Config struct {
 	Planes *route.Planes
 	// QuotaBytes limits the total size of all versions of all keys. Zero or less means no quota.
 	QuotaBytes int64
-	Gatherer   prometheus.Gatherer
+	// Registry has the member's metrics, and gets those of the light pages' queue.
+	Registry *prometheus.Registry
 	// History reads old versions of keys; see gateway.Server.History.
 	History func(ctx context.Context, by gateway.Caller, r *member.VersionsRequest,
 		begin func(*historypb.Head) error, emit func(*historypb.Version) error) error
 	// ValueTurns is the queue of the pages that read values; see gateway.Server.NewValueQueue.
 	ValueTurns *turn.Queue
+	// SearchTurns is the queue of searches; see gateway.Server.SearchQueue.
+	SearchTurns *turn.Queue
 	// Authors finds the Kubernetes users who may have made a change. It may be nil.
 	Authors historyclient.AuthorsFunc
 	// Find searches for objects; see gateway.Server.Find.
@@ -100,12 +103,14 @@ type Config struct {
 // New returns the handler for all paths below Path.
 func New(cfg Config) (http.Handler, error) {
 	c := &console{Config: cfg, pages: map[string]*template.Template{}, countSem: make(chan struct{}, 1)}
-	light := turn.NewQueue(turn.Config{Turns: lightTurns, MaxUnsentBytes: maxUnsentLightBytes})
+	light := turn.NewQueue(turn.Config{Name: "console", Registerer: cfg.Registry, Turns: lightTurns, MaxUnsentBytes: maxUnsentLightBytes})
 	mux := http.NewServeMux()
 	for _, r := range routes {
 		turns := cfg.ValueTurns
 		if r.isLight {
 			turns = light
+		} else if r.isSearch {
+			turns = cfg.SearchTurns
 		}
 		var handler http.Handler
 		switch {
@@ -150,13 +155,15 @@ type routeSpec struct {
 	showsNoKeys bool
 	// isLight is set if the route decodes no values, and reads no history.
 	isLight bool
+	// isSearch is set if the route reads values only with Config.Find.
+	isSearch bool
 }
 
 var routes = []routeSpec{
 	{path: "", page: "overview", fill: (*console).overview, showsNoKeys: true, isLight: true},
 	{path: "store", page: "store", fill: (*console).storeUsage, isLight: true},
 	{path: "planes", page: "planes", fill: (*console).controlPlanes, isLight: true},
-	{path: "find", page: "find", fill: (*console).find},
+	{path: "find", page: "find", fill: (*console).find, isSearch: true},
 	{path: "keys", page: "keys", fill: (*console).keys},
 	{path: "object", page: "object", fill: (*console).object},
 	{path: "versions", page: "versions", fill: (*console).versions},

@@ -51,6 +51,7 @@
 // # Memory
 //
 // Every page is built in a turn (answer.go), so no number of requests fills the memory. Pages that read values share their
-// turns with the operators' API. The others have turns of their own, so that the overview works while memory is short.
+// turns with the operators' API, and searches with all other searches. The remaining pages have turns of their own, so that
+// the overview works while memory is short.
 // One page is bounded too: it decodes only with objects.DecodeLimited, and limits the bytes and lines that it shows.
 package console

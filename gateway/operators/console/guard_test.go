@@ -24,7 +24,7 @@ func TestRemoteAndCrossSiteRequestsAreRefused(t *testing.T) {
 	pages, err := New(Config{
 		API:    http.NotFoundHandler(),
 		Caller: func(*http.Request) (gateway.Caller, error) { return gateway.Caller{}, nil },
-		Planes: route.NewPlanes("/registry"), Gatherer: prometheus.NewRegistry(), Logger: slog.New(slog.DiscardHandler), Clock: clock.Real{},
+		Planes: route.NewPlanes("/registry"), Registry: prometheus.NewRegistry(), Logger: slog.New(slog.DiscardHandler), Clock: clock.Real{},
 	})
 	require.NoError(t, err)
 	for name, change := range map[string]func(*http.Request){

@@ -188,7 +188,7 @@ func (s *state) level(m *dto.Metric) *level {
 
 // measure fills in the fields of s that come from this member's Prometheus metrics.
 func (c *console) measure(s *state) error {
-	families, err := c.Gatherer.Gather()
+	families, err := c.Registry.Gather()
 	if err != nil && len(families) == 0 {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/internal/replica"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/revline"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -113,6 +114,9 @@ func (kh *History) Versions(ctx context.Context, r *VersionsRequest, begin func(
 	seen, err := kh.checkSeen(ctx, r)
 	if err != nil {
 		return err
+	}
+	if len(seen.absences) > 0 {
+		ctx = revline.WithReadIndex(ctx, 0) // An earlier read index might lack what the copy has seen since.
 	}
 	head, err := kh.cfg.ReadRevision(ctx, kh.replicas.Groups, r.Serializable)
 	if err != nil {

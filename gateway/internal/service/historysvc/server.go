@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
@@ -35,9 +36,12 @@ const (
 // errLimitReached ends a read early.
 var errLimitReached = errors.New("historysvc: the answer has reached its limit")
 
-// NewQueue returns the queue for Server.Turns.
-func NewQueue(base *service.Base) *turn.Queue {
-	return turn.NewQueue(turn.Config{Turns: maxHistoryReads, Reserve: base.Reserve, ClaimBytes: historyBytes, Stopping: base.Stopping})
+// NewQueue returns the queue for Server.Turns. See turn.Config for the arguments.
+func NewQueue(base *service.Base, readIndex func(context.Context) (int64, error), reg prometheus.Registerer) *turn.Queue {
+	return turn.NewQueue(turn.Config{
+		Name: "history", Turns: maxHistoryReads, ClaimBytes: historyBytes,
+		Reserve: base.Reserve, Stopping: base.Stopping, ReadIndex: readIndex, Registerer: reg,
+	})
 }
 
 // Store is the part of gateway.Store that this package uses.
@@ -86,6 +90,11 @@ func (s *Server) Versions(r *historypb.VersionsRequest, stream versionsStream) e
 	var lag time.Duration
 	if s.AwaitSource != nil && !r.Serializable && r.To.GetRevision() == 0 {
 		lag = s.AwaitSource(ctx)
+	}
+	if !r.Serializable {
+		if ctx, err = s.Turns.AwaitLeader(ctx); err != nil {
+			return rpcerr.ToGRPC(err)
+		}
 	}
 	chunk := new(historypb.VersionsResponse)
 	bytes := 0

@@ -39,7 +39,7 @@ func (discardingStream) Send(*historypb.VersionsResponse) error { return nil }
 func newServer(t *testing.T, store emptyHistory) *Server {
 	t.Helper()
 	base := servicetest.NewBase(t, servicetest.NewStore())
-	return &Server{Base: base, Store: store, Turns: NewQueue(base)}
+	return &Server{Base: base, Store: store, Turns: NewQueue(base, nil, nil)}
 }
 
 // TestHistoryConcurrencyLimit starts more reads of the history than may run at once. The others wait as long as it takes.
@@ -83,6 +83,28 @@ func TestCorruptAlarmWhileHistoryWaits(t *testing.T) {
 		require.ErrorIs(t, <-ended, rpctypes.ErrGRPCCorrupt)
 		_, _, err = s.Turns.Take(t.Context())
 		require.NoError(t, err, "the slot was not released")
+	})
+}
+
+func TestReadsWaitForLeaderWithoutTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newServer(t, func() {})
+		elected := make(chan struct{})
+		s.Turns = NewQueue(s.Base, func(context.Context) (int64, error) {
+			<-elected
+			return 1, nil
+		}, nil)
+		ended := make(chan error, maxHistoryReads)
+		for range maxHistoryReads {
+			go func() { ended <- s.Versions(&historypb.VersionsRequest{Key: []byte("a")}, discardingStream{t: t}) }()
+		}
+		synctest.Wait()
+		require.NoError(t, s.Versions(&historypb.VersionsRequest{Key: []byte("a"), Serializable: true}, discardingStream{t: t}))
+		require.Empty(t, ended)
+		close(elected)
+		for range maxHistoryReads {
+			require.NoError(t, <-ended)
+		}
 	})
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
@@ -22,8 +23,12 @@ import (
 // SearchFunc searches the keys that the given filter accepts.
 type SearchFunc func(ctx context.Context, r *searchpb.FindRequest, visible func(key []byte) (bool, error)) (*searchpb.FindResponse, error)
 
-// searchBytes is the memory that a search claims.
-const searchBytes = 16 << 20
+const (
+	// searchBytes is the memory that a search claims.
+	searchBytes = 16 << 20
+	// maxUnsentBytes bounds the results that wait for their readers over HTTP.
+	maxUnsentBytes = 16 << 20
+)
 
 // Server serves the Search service.
 type Server struct {
@@ -36,9 +41,12 @@ type Server struct {
 	Turns *turn.Queue
 }
 
-// NewQueue returns the queue for Server.Turns.
-func NewQueue(base *service.Base) *turn.Queue {
-	return turn.NewQueue(turn.Config{Turns: search.Slots(), Reserve: base.Reserve, ClaimBytes: searchBytes, Stopping: base.Stopping})
+// NewQueue returns the queue for Server.Turns. See turn.Config for the arguments.
+func NewQueue(base *service.Base, readIndex func(context.Context) (int64, error), reg prometheus.Registerer) *turn.Queue {
+	return turn.NewQueue(turn.Config{
+		Name: "search", Turns: search.Slots(), ClaimBytes: searchBytes, MaxUnsentBytes: maxUnsentBytes,
+		Reserve: base.Reserve, Stopping: base.Stopping, ReadIndex: readIndex, Registerer: reg,
+	})
 }
 
 // Find searches the keys that the caller may read.
@@ -81,6 +89,12 @@ func (s *Server) FindAs(ctx context.Context, by users.Caller, r *searchpb.FindRe
 func (s *Server) Run(ctx context.Context, r *searchpb.FindRequest, visible func(key []byte) (bool, error)) (*searchpb.FindResponse, error) {
 	if s.Search == nil {
 		return nil, rpcerr.Unimplemented("search is not enabled on this server")
+	}
+	if !r.Serializable {
+		var err error
+		if ctx, err = s.Turns.AwaitLeader(ctx); err != nil {
+			return nil, err
+		}
 	}
 	ctx, done, err := s.Turns.Take(ctx)
 	if err != nil {

@@ -26,7 +26,7 @@ func newServer(t *testing.T, onSearch func(r *searchpb.FindRequest, visible func
 	base := servicetest.NewBase(t, servicetest.NewStore())
 	return &Server{
 		Base:   base,
-		Turns:  NewQueue(base),
+		Turns:  NewQueue(base, nil, nil),
 		Planes: planes,
 		Search: func(_ context.Context, r *searchpb.FindRequest, visible func([]byte) (bool, error)) (*searchpb.FindResponse, error) {
 			onSearch(r, visible)
@@ -76,6 +76,32 @@ func TestCorruptMemberRefusesSearch(t *testing.T) {
 	require.ErrorIs(t, err, rpctypes.ErrGRPCCorrupt)
 }
 
+func TestSearchesWaitForLeaderWithoutTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newServer(t, func(*searchpb.FindRequest, func([]byte) (bool, error)) {})
+		elected := make(chan struct{})
+		s.Turns = NewQueue(s.Base, func(context.Context) (int64, error) {
+			<-elected
+			return 1, nil
+		}, nil)
+		ended := make(chan error, search.Slots())
+		for range search.Slots() {
+			go func() {
+				_, err := s.Find(t.Context(), &searchpb.FindRequest{EtcdPrefix: "/a"})
+				ended <- err
+			}()
+		}
+		synctest.Wait()
+		_, err := s.Find(t.Context(), &searchpb.FindRequest{EtcdPrefix: "/a", Serializable: true})
+		require.NoError(t, err)
+		require.Empty(t, ended)
+		close(elected)
+		for range search.Slots() {
+			require.NoError(t, <-ended)
+		}
+	})
+}
+
 func TestWaitingSearchesClaimNoMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const numSearches = 300
@@ -86,7 +112,7 @@ func TestWaitingSearchesClaimNoMemory(t *testing.T) {
 			claims <- struct{}{}
 			return func() {}, nil
 		}
-		s.Turns = NewQueue(s.Base)
+		s.Turns = NewQueue(s.Base, nil, nil)
 		ended := make(chan error)
 		for range numSearches {
 			go func() {
