@@ -102,7 +102,7 @@ type Config struct {
 
 // New returns the handler for all paths below Path.
 func New(cfg Config) (http.Handler, error) {
-	c := &console{Config: cfg, pages: map[string]*template.Template{}, countSem: make(chan struct{}, 1)}
+	c := &console{Config: cfg, pages: map[string]*template.Template{}, countSem: make(chan struct{}, 1), shownMetrics: gathererOfShown(cfg.Registry)}
 	light := turn.NewQueue(turn.Config{Name: "console", Registerer: cfg.Registry, Turns: lightTurns, MaxUnsentBytes: maxUnsentLightBytes})
 	mux := http.NewServeMux()
 	for _, r := range routes {
@@ -197,6 +197,8 @@ type console struct {
 	pages map[string]*template.Template
 	// countSem ensures that only one goroutine at a time counts the stored resources.
 	countSem chan struct{}
+	// shownMetrics gathers the metrics of the overview.
+	shownMetrics prometheus.Gatherer
 }
 
 // callerKey is the key of the Caller in a request's context.

@@ -17,6 +17,7 @@
 //	command.go        suggested commands, quoted for a shell
 //
 //	overview.go       the overview page and its live state: raft groups and metrics
+//	metrics.go        the few metrics that the overview gathers
 //	members.go        the overview's table of members, checkup findings, and last backup
 //	usage.go          the page of space usage by resource
 //	keys.go           the page of keys and folders below a prefix

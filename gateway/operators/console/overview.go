@@ -188,24 +188,24 @@ func (s *state) level(m *dto.Metric) *level {
 
 // measure fills in the fields of s that come from this member's Prometheus metrics.
 func (c *console) measure(s *state) error {
-	families, err := c.Registry.Gather()
+	families, err := c.shownMetrics.Gather()
 	if err != nil && len(families) == 0 {
 		return err
 	}
 	s.Levels = map[string]*level{}
 	for _, f := range families {
 		for _, m := range f.GetMetric() {
-			switch name := f.GetName(); {
-			case name == "etcd_disk_wal_fsync_duration_seconds":
+			switch f.GetName() {
+			case syncMetric:
 				s.Syncs = m.GetHistogram().GetSampleCount()
 				s.SyncSeconds = m.GetHistogram().GetSampleSum()
-			case name == "etcd_debugging_mvcc_watcher_total":
+			case watchesMetric:
 				s.Watches += value(m)
-			case strings.HasSuffix(name, "_flowcontrol_nominal_limit_seats"):
+			case seatsMetric:
 				s.level(m).Seats = value(m)
-			case strings.HasSuffix(name, "_flowcontrol_current_executing_seats"):
+			case usedMetric:
 				s.level(m).Used += value(m)
-			case strings.HasSuffix(name, "_flowcontrol_current_inqueue_requests"):
+			case waitingMetric:
 				l := s.level(m)
 				waiting := value(m)
 				s.Waiting += waiting
