@@ -5,7 +5,7 @@ const maxStretchKeys = 16 * stepsPerCheck
 
 // stretch is the part of a scan since its last key, or since its last jump over a gap (see gaps.go).
 type stretch struct {
-	// start is the least user key of the stretch. rowsBefore is what the iterator had walked by then.
+	// start is the least user key of the stretch. rowsBefore counts the rows that the iterator has walked before it.
 	start      []byte
 	rowsBefore int
 	// followsGap is set if the stretch began with a jump.
