@@ -97,15 +97,19 @@ func All() ([]*Row, error) {
 		}
 	}
 	all = slices.Concat(all, pages(), commands())
-	var first, last []*Row
-	for _, r := range all {
-		if r.Compacts {
-			last = append(last, r)
-		} else {
-			first = append(first, r)
-		}
+	slices.SortStableFunc(all, func(a, b *Row) int { return a.phase() - b.phase() })
+	return all, nil
+}
+
+// phase orders the rows. Own rows come first, because the large values that the others write would distort their growth.
+func (r *Row) phase() int {
+	switch {
+	case r.Compacts:
+		return 2
+	case r.IsOwn:
+		return 0
 	}
-	return append(first, last...), nil
+	return 1
 }
 
 func (f forms) ofService(service protoreflect.ServiceDescriptor) (all []*Row, err error) {

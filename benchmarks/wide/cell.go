@@ -47,7 +47,7 @@ type result struct {
 	growth float64
 }
 
-// A side is what one cluster has done in a cell.
+// A side holds the measurements of one cluster in a cell.
 type side struct {
 	cluster *cluster
 	member  *process.Server
