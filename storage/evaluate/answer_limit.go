@@ -7,10 +7,21 @@ import (
 	"math"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // ErrAnswerTooLong means that the answer would exceed its size limit. The request had no effect.
 var ErrAnswerTooLong = errors.New("evaluate: the response exceeds the size limit")
+
+// AnswerSizeError is [ErrAnswerTooLong] with an estimate of the limit that a write needs. The estimate leaves out the
+// operations after the one that has failed.
+type AnswerSizeError struct{ Bytes int }
+
+func (*AnswerSizeError) Error() string { return ErrAnswerTooLong.Error() }
+
+// Unwrap returns ErrAnswerTooLong.
+func (*AnswerSizeError) Unwrap() error { return ErrAnswerTooLong }
 
 // defaultMaxAnswer limits an answer if [WithMaxAnswer] is not used. It is the size of the largest protobuf message.
 const defaultMaxAnswer = math.MaxInt32
@@ -39,6 +50,34 @@ func (n *answerSize) grow(ctx context.Context, bytes int) error {
 		return ErrAnswerTooLong
 	}
 	return nil
+}
+
+// maxEstimateBytes ends the scan for an estimate, because other writes wait meanwhile. No member forwards a longer answer.
+const maxEstimateBytes = 64 << 20
+
+// withEstimate turns ErrAnswerTooLong into an [AnswerSizeError], if g has caused it. It reads no values.
+func (r *request) withEstimate(err error, src source, g *Range) error {
+	// A filter may leave little of a long range.
+	if !errors.Is(err, ErrAnswerTooLong) || g.isFiltered() || MaxAnswer(r.ctx) >= maxEstimateBytes {
+		return err
+	}
+	cur, err := src.scan(r.scanContext(), mvcc.SpanOf(g.Key, g.End))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = cur.Close() }()
+	bytes := int(r.answer) + fixedBytes
+	for n := int64(0); (g.Limit <= 0 || n < g.Limit) && bytes < maxEstimateBytes && cur.Next(); n++ {
+		if g.KeysOnly {
+			bytes += fixedBytes + len(cur.Key())
+		} else {
+			bytes += fixedBytes + cur.MaxSize()
+		}
+	}
+	if err := cur.Err(); err != nil {
+		return err
+	}
+	return &AnswerSizeError{Bytes: bytes}
 }
 
 // fixedBytes is an upper bound on the encoded size of a result or a KeyValue, not counting keys and values.

@@ -122,7 +122,7 @@ func (r *request) deleteRange(d *DeleteRange, res *Result) error {
 		return err
 	}
 	if err != nil {
-		return err
+		return r.withEstimate(err, &r.s.w, &Range{Key: d.Key, End: d.End, KeysOnly: !d.PrevKV})
 	}
 	r.changes = slices.Grow(r.changes, len(kvs))
 	for _, kv := range kvs {
@@ -251,7 +251,7 @@ func (r *request) readRange(g *Range, res *Result) error {
 	}
 	out, err := runRange(r.scanContext(), src, g, &r.used)
 	if err != nil {
-		return err
+		return r.withEstimate(err, src, g)
 	}
 	*res = out
 	res.Revision = r.currentRevision()

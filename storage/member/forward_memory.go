@@ -57,15 +57,17 @@ func (m *Member) ShrinkCache() {
 
 // It is too late to refuse a write when its answer arrives, and the answer's size is unknown before. So a member claims a
 // little memory, and sends that size as a limit. If the answer would exceed it, the write has no effect. The member then
-// claims more, and sends the write again.
+// claims what the sequencer has estimated, and sends the write again.
 const (
 	// maxUnreservedKeys is how many keys an answer may have without a limit. kube-apiserver's answers have one key, and
 	// those of etcd's locks have two.
 	maxUnreservedKeys = 2
 	// firstAnswerBytes is the first limit. The gateway grants a claim of this size at once.
 	firstAnswerBytes = 64 << 10
-	// answerGrowth is the factor between one limit and the next.
+	// answerGrowth is the least factor between one limit and the next.
 	answerGrowth = 4
+	// A limit exceeds the estimate by 1/estimateSlack, for later operations and for writes in the meantime.
+	estimateSlack = 8
 	// reservedKeyBytes is the memory that is reserved for each key of an answer, if the sequencer takes no limit.
 	reservedKeyBytes = 512 << 10
 )
@@ -90,7 +92,11 @@ func (wp *writePath) nextRoom(op evaluate.Op, last answerRoom, err error) (answe
 	switch {
 	case !last.isLimit:
 	case errors.Is(err, evaluate.ErrAnswerTooLong):
-		return wp.roomOf(last.bytes * answerGrowth), true
+		bytes := last.bytes * answerGrowth
+		if estimate, ok := errors.AsType[*evaluate.AnswerSizeError](err); ok {
+			bytes = max(bytes, estimate.Bytes+estimate.Bytes/estimateSlack)
+		}
+		return wp.roomOf(bytes), true
 	case errors.Is(err, peerapi.ErrUnknownMethod):
 		// The sequencer runs the previous release.
 		return answerRoom{bytes: int(min(evaluate.MaxAnswerKeys(op)*reservedKeyBytes, int64(wp.maxAnswerBytes)))}, true

@@ -97,6 +97,7 @@ type boundedMemory struct {
 	context.Context //nolint:containedctx // It is itself a context.
 	maxBytes        int
 	expectedBytes   int
+	numAttempts     int
 }
 
 func (m *boundedMemory) Value(key any) any {
@@ -111,6 +112,7 @@ func (m *boundedMemory) Expect(bytes int) error {
 		return evaluate.ErrNoMemory
 	}
 	m.expectedBytes = bytes
+	m.numAttempts++
 	return nil
 }
 
@@ -152,6 +154,9 @@ func testForwardedAnswerFitsItsClaim(t *testing.T) {
 			require.Equal(t, before+1, res.Revision, "%s: only the last attempt may have an effect", name)
 			require.Greater(t, res.Bytes(), answerBytes, name)
 			require.LessOrEqual(t, res.Bytes(), memory.expectedBytes, name)
+			if name != "single keys" {
+				require.LessOrEqual(t, memory.numAttempts, 2, "%s: the first attempt must tell the size of a range", name)
+			}
 		}
 	}
 }

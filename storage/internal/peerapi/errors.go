@@ -3,6 +3,7 @@ package peerapi
 import (
 	"context"
 	"errors"
+	"strconv"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -21,13 +22,15 @@ func ToNotSequencerError(err error) error {
 	return err
 }
 
+// The message of an error with codeAnswerTooLong may be the decimal size of an evaluate.AnswerSizeError.
+const codeAnswerTooLong = 9
+
 // remoteErrors holds the errors that members exchange, by code. An error that is not listed is sent as code 0 with its
 // message. The codes are part of the protocol between members.
 var remoteErrors = map[byte]error{
 	1: group.ErrNotSequencer, 2: group.ErrLeaderChanged, 3: group.ErrNoLeader, 4: group.ErrTimeout,
 	5: group.ErrTooManyRequests, 6: group.ErrStopped, 7: group.ErrTooLarge, // 8 is taken by older releases.
-	9:  evaluate.ErrAnswerTooLong,
-	10: mvcc.ErrCompacted, 11: mvcc.ErrFutureRevision,
+	codeAnswerTooLong: evaluate.ErrAnswerTooLong, 10: mvcc.ErrCompacted, 11: mvcc.ErrFutureRevision,
 	20: evaluate.ErrKeyNotFound, 21: evaluate.ErrInternal, 22: evaluate.ErrRecordsChanged,
 	23: evaluate.ErrMigrating, 24: evaluate.ErrNotMigrating, 25: evaluate.ErrImportGap,
 	30: lease.ErrNotFound, 31: lease.ErrExists, 32: lease.ErrTTLTooLarge, 33: lease.ErrNotPrimary,
@@ -45,6 +48,9 @@ func ToRemote(err error) error {
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		err = group.ErrTimeout // The caller's own context may be alive. The outcome of its call is unknown.
 	}
+	if size, ok := errors.AsType[*evaluate.AnswerSizeError](err); ok {
+		return &peer.RemoteError{Code: codeAnswerTooLong, Message: strconv.Itoa(size.Bytes)}
+	}
 	for code, e := range remoteErrors {
 		if errors.Is(err, e) {
 			return &peer.RemoteError{Code: code, Message: e.Error()}
@@ -58,6 +64,9 @@ func FromRemote(err error) error {
 	var remote *peer.RemoteError
 	switch {
 	case errors.As(err, &remote):
+		if bytes, err := strconv.ParseInt(remote.Message, 10, 32); err == nil && remote.Code == codeAnswerTooLong {
+			return &evaluate.AnswerSizeError{Bytes: int(bytes)}
+		}
 		switch e := remoteErrors[remote.Code]; {
 		case errors.Is(e, group.ErrStopped):
 			// The other member has stopped. Returning ErrStopped would wrongly suggest that the local member has
