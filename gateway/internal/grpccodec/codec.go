@@ -52,6 +52,9 @@ func (c *Codec) Encode(v any) (mem.BufferSlice, error) {
 		buffers, _ := EncodeRange(r, &c.Buffers)
 		return buffers, nil
 	}
+	if buffers := encodeLongWrite(m, &c.Buffers); buffers != nil {
+		return buffers, nil
+	}
 	// proto.Size caches sizes inside m, and MarshalAppend reuses them. This is safe because m does not change between
 	// the two calls.
 	size := proto.Size(m)

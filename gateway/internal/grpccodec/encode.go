@@ -2,6 +2,7 @@ package grpccodec
 
 import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
 
@@ -24,26 +25,36 @@ const (
 
 // These protobuf tags are fixed by etcd's protocol.
 const (
-	rangeHeader = 1<<3 | 2
 	rangeKVs    = 2<<3 | 2
 	rangeMore   = 3 << 3
 	RangeCount  = 4 << 3
 	streamRange = 1<<3 | 2
 )
 
-// sizeRange returns the encoded size of r.
-func sizeRange(r *pb.RangeResponse) int {
-	n := pbencode.SizeNum(uint64(r.Count))
-	if r.Header != nil {
-		n += pbencode.SizeField(SizeHeader(r.Header))
+func sizeHeaderField(h *pb.ResponseHeader) int {
+	if h == nil {
+		return 0
 	}
-	if r.More {
-		n += 2
-	}
-	for _, kv := range r.Kvs {
+	return pbencode.SizeField(SizeHeader(h))
+}
+
+func sizeKVs(kvs []*mvccpb.KeyValue) (n int) {
+	for _, kv := range kvs {
 		n += pbencode.SizeField(pbencode.SizeKV(kv))
 	}
 	return n
+}
+
+func numOf(b bool) uint64 {
+	if b {
+		return 1
+	}
+	return 0
+}
+
+// sizeRange returns the encoded size of r.
+func sizeRange(r *pb.RangeResponse) int {
+	return sizeHeaderField(r.Header) + sizeKVs(r.Kvs) + pbencode.SizeNum(numOf(r.More)) + pbencode.SizeNum(uint64(r.Count))
 }
 
 // EncodeRange returns the encoding of r, and its size.
@@ -53,16 +64,114 @@ func EncodeRange(r *pb.RangeResponse, pool *bufferpool.Pool) (mem.BufferSlice, i
 	if len(r.Kvs) > 0 && len(r.Kvs[0].Value) >= minAliasBytes {
 		w.out = make(mem.BufferSlice, 0, 2*len(r.Kvs)+2)
 	}
-	if h := r.Header; h != nil {
-		w.begin(rangeHeader, SizeHeader(h))
+	w.rangeAnswer(r)
+	w.flush()
+	return w.out, size
+}
+
+// encodeLongWrite encodes the response of a put, a delete or a transaction like a list, so that its values are not copied. It
+// returns nil if m fits into one chunk, or is of an unsupported type.
+func encodeLongWrite(m any, pool *bufferpool.Pool) mem.BufferSlice {
+	size, ok := sizeAnswer(m)
+	if !ok || size <= listChunkBytes {
+		return nil
+	}
+	w := listWriter{pool: pool, bytesLeft: size}
+	w.answer(m)
+	w.flush()
+	return w.out
+}
+
+// answerOf returns the response of a transaction's operation, and its tag. It returns nil for a nested transaction, which is
+// left to the generic encoder.
+func answerOf(op *pb.ResponseOp) (m any, tag byte) {
+	switch r := op.Response.(type) {
+	case *pb.ResponseOp_ResponsePut:
+		return r.ResponsePut, opPutAnswer
+	case *pb.ResponseOp_ResponseRange:
+		return r.ResponseRange, opRangeAnswer
+	case *pb.ResponseOp_ResponseDeleteRange:
+		return r.ResponseDeleteRange, opDeleteAnswer
+	}
+	return nil, 0
+}
+
+// sizeAnswer returns the encoded size of m, or false if listWriter.answer cannot encode m.
+func sizeAnswer(m any) (n int, ok bool) {
+	switch r := m.(type) {
+	case *pb.RangeResponse:
+		n = sizeRange(r)
+	case *pb.PutResponse:
+		n = sizeHeaderField(r.Header)
+		if r.PrevKv != nil {
+			n += pbencode.SizeField(pbencode.SizeKV(r.PrevKv))
+		}
+	case *pb.DeleteRangeResponse:
+		n = sizeHeaderField(r.Header) + pbencode.SizeNum(uint64(r.Deleted)) + sizeKVs(r.PrevKvs)
+	case *pb.TxnResponse:
+		n = sizeHeaderField(r.Header) + pbencode.SizeNum(numOf(r.Succeeded))
+		for _, op := range r.Responses {
+			answer, _ := answerOf(op)
+			size, ok := sizeAnswer(answer)
+			if !ok {
+				return 0, false
+			}
+			n += pbencode.SizeField(pbencode.SizeField(size))
+		}
+	default:
+		return 0, false
+	}
+	return n, true
+}
+
+// answer encodes m. REQUIRES: sizeAnswer accepts m.
+func (w *listWriter) answer(m any) {
+	switch r := m.(type) {
+	case *pb.RangeResponse:
+		w.rangeAnswer(r)
+	case *pb.PutResponse:
+		w.header(r.Header)
+		if r.PrevKv != nil {
+			w.kvs(putPrevious, []*mvccpb.KeyValue{r.PrevKv})
+		}
+	case *pb.DeleteRangeResponse:
+		w.header(r.Header)
+		w.num(deletedCount, uint64(r.Deleted))
+		w.kvs(deletedKVs, r.PrevKvs)
+	case *pb.TxnResponse:
+		w.header(r.Header)
+		w.num(txnSucceeded, numOf(r.Succeeded))
+		for _, op := range r.Responses {
+			answer, tag := answerOf(op)
+			size, _ := sizeAnswer(answer)
+			w.begin(txnAnswers, pbencode.SizeField(size))
+			w.begin(tag, size)
+			w.answer(answer)
+		}
+	}
+}
+
+func (w *listWriter) rangeAnswer(r *pb.RangeResponse) {
+	w.header(r.Header)
+	w.kvs(rangeKVs, r.Kvs)
+	w.num(rangeMore, numOf(r.More))
+	w.num(RangeCount, uint64(r.Count))
+}
+
+func (w *listWriter) header(h *pb.ResponseHeader) {
+	if h != nil {
+		w.begin(respHeader, SizeHeader(h))
 		w.num(headCluster, h.ClusterId)
 		w.num(headMember, h.MemberId)
 		w.num(headRevision, uint64(h.Revision))
 		w.num(headTerm, h.RaftTerm)
 	}
-	for i, kv := range r.Kvs {
+}
+
+func (w *listWriter) kvs(tag byte, kvs []*mvccpb.KeyValue) {
+	for i, kv := range kvs {
 		evaluate.Yield(i)
-		w.begin(rangeKVs, pbencode.SizeKV(kv))
+		w.begin(tag, pbencode.SizeKV(kv))
 		w.bytes(pbencode.KVKey, kv.Key)
 		w.num(pbencode.KVCreate, uint64(kv.CreateRevision))
 		w.num(pbencode.KVMod, uint64(kv.ModRevision))
@@ -70,12 +179,6 @@ func EncodeRange(r *pb.RangeResponse, pool *bufferpool.Pool) (mem.BufferSlice, i
 		w.bytes(pbencode.KVValue, kv.Value)
 		w.num(pbencode.KVLease, uint64(kv.Lease))
 	}
-	if r.More {
-		w.num(rangeMore, 1)
-	}
-	w.num(RangeCount, uint64(r.Count))
-	w.flush()
-	return w.out, size
 }
 
 // MaxVarintFieldBytes is the maximum size of a tag followed by a varint.

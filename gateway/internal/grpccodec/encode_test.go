@@ -94,6 +94,24 @@ func TestEncodeRange(t *testing.T) {
 	}
 }
 
+func TestLongAnswersShareTheirValues(t *testing.T) {
+	kv := &mvccpb.KeyValue{Key: []byte("k"), Value: make([]byte, listChunkBytes)}
+	get := &pb.ResponseOp{Response: &pb.ResponseOp_ResponseRange{ResponseRange: &pb.RangeResponse{Kvs: []*mvccpb.KeyValue{kv}}}}
+	txn := &pb.TxnResponse{Responses: []*pb.ResponseOp{get}}
+	for _, m := range []proto.Message{txn, &pb.PutResponse{PrevKv: kv}, &pb.DeleteRangeResponse{PrevKvs: []*mvccpb.KeyValue{kv}}} {
+		buffers, err := new(Codec).Encode(m)
+		require.NoError(t, err)
+		require.Same(t, &kv.Value[0], &buffers[len(buffers)-1].ReadOnlyData()[0], "%T", m)
+	}
+
+	nested := &pb.TxnResponse{Responses: []*pb.ResponseOp{get, {Response: &pb.ResponseOp_ResponseTxn{ResponseTxn: txn}}}}
+	want, err := proto.Marshal(nested)
+	require.NoError(t, err)
+	buffers, err := new(Codec).Encode(nested)
+	require.NoError(t, err)
+	require.Equal(t, want, buffers.Materialize())
+}
+
 func TestCodecAcceptsOnlyProtoMessages(t *testing.T) {
 	c := new(Codec)
 	_, err := c.Marshal("text")
