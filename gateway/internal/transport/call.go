@@ -48,8 +48,8 @@ type Call struct {
 	// compressor compresses answers. It is nil if they are sent uncompressed.
 	compressor encoding.Compressor
 
-	// conn.mu guards the fields below once the call is in conn.calls. Before that, the connection's reader goroutine
-	// owns them.
+	// conn.mu guards the fields below once the call is in conn.calls, or has a requestClaim. Before that, the connection's
+	// reader goroutine owns them.
 
 	requestComplete bool // the client has sent the whole request
 	closed          bool // the server will send nothing more
@@ -57,7 +57,7 @@ type Call struct {
 	expired         bool // the deadline has passed
 	// hasUploadSlot is set while the call is allowed to receive a large request. See the uploads type.
 	hasUploadSlot bool
-	// awaitsMemory is set while requestClaim waits to be admitted.
+	// awaitsMemory is set while requestClaim waits to be admitted. A request below headWindow does not wait for that.
 	awaitsMemory bool
 	// isHeadHalfUsed is set if at most half of headWindow is left to the client, so that it will soon need more.
 	isHeadHalfUsed bool

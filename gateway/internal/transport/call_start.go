@@ -74,7 +74,7 @@ func (c *conn) handleEndStream(s *Call) {
 		c.reset(s.id, codeProtocol)
 		return
 	}
-	if c.isNew(s) {
+	if c.isNew(s) && s.requestClaim == nil {
 		s.requestComplete = true
 	} else {
 		c.mu.Lock()

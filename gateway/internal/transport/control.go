@@ -145,10 +145,9 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 // drop ends a call that was reset by the client or by the server.
 func (c *conn) drop(s *Call) {
 	if c.isNew(s) {
-		// Setting s.closed needs no lock. The call is not in c.calls yet, so no other goroutine can see it.
-		s.closed = true
 		c.mu.Lock()
 		defer c.mu.Unlock()
+		s.closed = true
 		c.releaseRequestLocked(s)
 		return
 	}

@@ -98,7 +98,7 @@ func (s *Call) claimRequestLocked(p []byte, totalSize int) bool {
 		return false
 	}
 	s.requestClaim = upload
-	s.awaitsMemory = !isAdmitted
+	s.awaitsMemory = !isAdmitted && totalSize >= headWindow
 	return true
 }
 

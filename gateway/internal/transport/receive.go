@@ -169,7 +169,7 @@ func (c *conn) find(stream uint32) *Call {
 }
 
 // isNew reports whether s arrived in the batch of frames that is being processed now. A new call is visible only
-// to the goroutine that reads the connection.
+// to the goroutine that reads the connection, unless it waits for memory or for an upload slot.
 func (c *conn) isNew(s *Call) bool { return len(c.newCalls) > 0 && s.id >= c.newCalls[0].id }
 
 func (c *conn) handleHeaders(stream uint32, flags byte, p []byte) error {

@@ -181,6 +181,10 @@ func (c *conn) makeRoom(s *Call, p []byte, totalSize int, hasProgress bool) (roo
 	if totalSize <= minMaxFrame {
 		limit += shortReserve
 	}
+	if s.awaitsMemory {
+		// Leave room for the uploads whose turn comes first.
+		limit -= max(maxUploadBytes-c.uploads.bytes, 0)
+	}
 	grown := room - int(s.heldBytes)
 	if c.incompleteBytes+grown > limit {
 		c.resetLocked(s.id, codeEnhanceYourCalm)

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"io"
 	"net"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -18,6 +19,7 @@ import (
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/tap"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
@@ -184,6 +186,69 @@ func TestUploadsThatCannotWait(t *testing.T) {
 	require.Equal(t, map[string]int{"8": 50}, w.awaitEnds(ids...))
 	full.Release()
 	require.Zero(t, budget.UsedBytes())
+}
+
+// Uploads that wait must not fill the connection's memory, or each would be reset when its turn comes.
+func TestWaitingUploadsLeaveRoom(t *testing.T) {
+	budget := memory.NewBudget(256 * mib)
+	w := newWindowClient(t, claimingConfig(budget))
+	var full memory.Request
+	require.True(t, full.TakeUpload(budget, 0, 256*mib))
+	m := zeroAnswerRequest(askWrite, 1, mib)
+	first := w.upload(m[:headWindow])
+	for range maxIncompleteBytes / headWindow {
+		w.upload(m[:minMaxFrame])
+	}
+	full.Release()
+	w.waitFor("the upload did not get a turn", func() bool { return w.stateOf(first).granted > 0 })
+	w.send(dataFrames(first, flagEndStream, m[headWindow:]))
+	w.requireOK(first)
+}
+
+// A request below headWindow needs no admission, so it is not stalled while it arrives slowly.
+func TestSlowMediumRequestIsNotReset(t *testing.T) {
+	budget := memory.NewBudget(16 * mib)
+	w := newWindowClient(t, claimingConfig(budget))
+	require.True(t, new(memory.Request).Take(budget, 0, 8*mib))
+	m := zeroAnswerRequest(askWrite, 1, 3*minMaxFrame)
+	id := w.upload(m[:minMaxFrame])
+	for m = m[minMaxFrame:]; len(m) > minMaxFrame; m = m[minMaxFrame:] {
+		w.advanceSeconds(3)
+		w.send(data(id, 0, m[:minMaxFrame]))
+	}
+	w.send(data(id, flagEndStream, m))
+	w.requireOK(id)
+}
+
+// An upload may be admitted while the reader ends it, before it is registered. The race detector checks this.
+func TestNewUploadIsAdmitted(t *testing.T) {
+	for _, isReset := range []bool{false, true} {
+		budget := memory.NewBudget(4 * mib)
+		var full memory.Request
+		require.True(t, full.TakeUpload(budget, 0, 4*mib))
+		cfg := claimingConfig(budget)
+		cfg.Tap = func(ctx context.Context, _ *tap.Info) (context.Context, error) {
+			if budget.HasWaitingUploads() {
+				full.Release()
+				for range 1000 {
+					runtime.Gosched()
+				}
+			}
+			return ctx, nil
+		}
+		w := newWindowClient(t, cfg)
+		// The first frames fill the short buffer of an idle connection, so that the others are read together.
+		filler, fillerID := w.request(pathUnary, 0)
+		upload, id := w.request(pathUnary, 0)
+		trigger, _ := w.request(pathUnary, 0)
+		end := data(id, flagEndStream, nil)
+		if isReset {
+			end = appendReset(nil, id, codeCancel)
+		}
+		w.send(slices.Concat(filler, data(fillerID, flagEndStream, zeroAnswerRequest(askWrite, 1, maxIdleBuffer)),
+			upload, dataFrames(id, 0, zeroAnswerRequest(askWrite, 1, minMaxFrame)), trigger, end))
+		w.waitFor("the upload has kept its memory", func() bool { return budget.UsedBytes() == 0 })
+	}
 }
 
 // An upload that has its memory and stalls gives way to one that waits.
