@@ -7,7 +7,7 @@ const MaxShort = 4 << 10
 
 // These limits apply to each connection. doc.go describes what happens when a limit is reached.
 const (
-	// headWindow is the receive window with which a stream begins. An upload that waits holds this much.
+	// headWindow is the least receive window with which a stream begins (see Server.firstWindow).
 	headWindow = defaultWindow
 	// streamWindow is the receive window of a stream whose handler reads much. connWindow is that of the whole connection.
 	streamWindow = 256 << 10
@@ -15,7 +15,7 @@ const (
 	// maxHeaderBlock limits the size of an encoded header block. maxHeaderList limits its size after decoding.
 	maxHeaderBlock = 64 << 10
 	maxHeaderList  = 64 << 10
-	// maxUploads limits the concurrent uploads. An upload is a request that is larger than headWindow.
+	// maxUploads limits the concurrent uploads. An upload is a request that is larger than its first window.
 	maxUploads = 64
 	// maxUploadBytes limits the total size of the active uploads. Further uploads must wait. The limit is below
 	// maxIncompleteBytes, to leave room for the data that waiting uploads have already sent.

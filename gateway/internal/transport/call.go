@@ -59,7 +59,9 @@ type Call struct {
 	hasUploadSlot bool
 	// awaitsMemory is set while requestClaim waits to be admitted. A request below headWindow does not wait for that.
 	awaitsMemory bool
-	// isHeadHalfUsed is set if at most half of headWindow is left to the client, so that it will soon need more.
+	// startsWhenAdmitted is set if the whole request has arrived during that wait.
+	startsWhenAdmitted bool
+	// isHeadHalfUsed is set if at most half of the first window is left to the client, so that it will soon need more.
 	isHeadHalfUsed bool
 	// uploadBytes is the announced length of a large request.
 	uploadBytes int32

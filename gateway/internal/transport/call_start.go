@@ -18,7 +18,7 @@ func (c *conn) open(stream uint32, requestComplete bool) {
 		c.reset(stream, codeProtocol)
 		return
 	}
-	s := &Call{conn: c, id: stream, request: r, recvWindow: headWindow, refusal: r.refusal}
+	s := &Call{conn: c, id: stream, request: r, recvWindow: c.server.firstWindow, refusal: r.refusal}
 	s.call = s
 	s.base = r.base
 	c.newCalls = append(c.newCalls, s)
@@ -161,6 +161,9 @@ func (c *conn) beginLocked(s *Call) bool {
 		return false
 	case s.refusal != nil || s.request.httpStatus != 0:
 		s.refuseLocked()
+		return false
+	case s.awaitsMemory:
+		s.startsWhenAdmitted = true
 		return false
 	case c.budget.full():
 		// The client has too many unread answers.

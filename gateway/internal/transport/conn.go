@@ -127,6 +127,9 @@ func (c *conn) sendPreface() {
 	if n := c.server.cfg.MaxStreams; n > 0 {
 		b = appendSetting(b, settingMaxStreams, n)
 	}
+	if n := c.server.firstWindow; n != defaultWindow {
+		b = appendSetting(b, settingInitialWindow, uint32(n))
+	}
 	b = appendSetting(b, settingMaxHeaderList, maxHeaderList)
 	setLength(b, at)
 	out.b = appendWindowUpdate(b, 0, connWindow-defaultWindow)

@@ -83,8 +83,9 @@
 //  2. Concurrent calls: Config.MaxStreams. Further calls are refused. While 1,000 canceled calls are still
 //     running, the server stops reading from the connection.
 //  3. Partly received messages: 128 MiB. A call that would exceed this limit is reset. Small messages (up to 16 KiB)
-//     may use a reserve of another 8 MiB. Messages that exceed a stream's first window of 64 KiB take turns: at most 64
-//     are received at a time, with at most 64 MiB in total. A message above 64 MiB is received alone.
+//     may use a reserve of another 8 MiB. Messages that exceed a stream's first window take turns: at most 64
+//     are received at a time, with at most 64 MiB in total. A message above 64 MiB is received alone. The first window
+//     has 256 KiB, or 64 KiB if Config.Memory is below 512 MiB. A message that waits for Config.Memory counts as 64 KiB.
 //  4. Answers that the client has not read: 64 MiB, and those with a claim. See the next section.
 //  5. Unwritten output: 1 MiB. Above this limit, the server stops reading from the connection. If the client
 //     reads nothing for Config.WriteTimeout, the connection is closed. A client that reads slowly stays
@@ -134,7 +135,7 @@
 //  5. LongMessage.Wait blocks until the stream's queue is short. If the client never reads, a unary call is reset
 //     after the long timeout. TestSendersAreWoken.
 //  6. A large upload first waits for Config.Memory, and holds only its first window meanwhile. resumeUpload ends that
-//     wait, or the call is refused after the long timeout. TestUploadsWaitForMemory.
+//     wait, or the call is refused after the long timeout. TestUploadsWaitForMemory, TestWideFirstWindow.
 //     Then it waits for a slot. At most 64 uploads, totaling at most 64 MiB, run at a time. When an
 //     upload ends, or delivers less than 16 KiB in two ticks, releaseSlotLocked gives its slot to another upload.
 //     TestStalledUploads.

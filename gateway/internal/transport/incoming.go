@@ -43,7 +43,8 @@ type incoming struct {
 }
 
 func (s *Call) openStream() {
-	in := &incoming{call: s, window: headWindow, withheldWindow: streamWindow - headWindow}
+	window := s.conn.server.firstWindow
+	in := &incoming{call: s, window: window, withheldWindow: streamWindow - window}
 	in.dataCond.L = &in.mu
 	s.incoming = in
 	s.drained = sync.NewCond(&s.conn.mu)

@@ -14,6 +14,17 @@ import (
 // The messages that clients have stopped reading, and that no claim covers, may take 1/unreadShare of Config.Memory.
 const unreadShare = 4
 
+// minWideBytes is the least Config.Memory in which over a thousand uploads can wait with a streamWindow each.
+const minWideBytes = 2048 * streamWindow
+
+// firstWindowFor returns Server.firstWindow. A request beyond it costs a round trip, so it is narrow only in little memory.
+func firstWindowFor(budget *memory.Budget) int {
+	if budget != nil && budget.TotalBytes() >= minWideBytes {
+		return streamWindow
+	}
+	return headWindow
+}
+
 func callOf(ctx context.Context) *Call {
 	t, _ := grpc.ServerTransportStreamFromContext(ctx).(transportStream)
 	return t.call
@@ -93,7 +104,7 @@ func (s *Call) claimRequestLocked(p []byte, totalSize int) bool {
 		flow = cfg.FlowOf(s.Method(), start)
 	}
 	upload := new(memory.Upload)
-	isAdmitted, err := upload.Begin(cfg.Memory, c.flow, flow, totalSize, min(totalSize, headWindow), s.resumeUpload)
+	isAdmitted, err := upload.Begin(cfg.Memory, c.flow, flow, totalSize, min(totalSize, c.server.firstWindow), s.resumeUpload)
 	if err != nil {
 		return false
 	}
@@ -111,7 +122,11 @@ func (s *Call) resumeUpload() {
 		s.progressAt = c.server.ticks.Load()
 		c.uploads.askLocked(c, s)
 	}
+	shouldStart := s.startsWhenAdmitted && c.err == nil && c.beginLocked(s)
 	c.mu.Unlock()
+	if shouldStart {
+		c.start([]*Call{s})
+	}
 	c.flushAsync()
 }
 

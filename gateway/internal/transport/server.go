@@ -115,6 +115,8 @@ type Server struct {
 	maxCorkDelay time.Duration
 
 	cfg Config
+	// firstWindow is the receive window with which a stream begins. An upload that waits holds this much.
+	firstWindow int
 	// services and methods do not change after Serve is called.
 	services map[string]grpc.ServiceInfo
 	methods  map[string]*method
@@ -169,6 +171,7 @@ func New(cfg Config) *Server {
 		work: make(chan *Call), stopping: make(chan struct{}), stopped: make(chan struct{}),
 		listeners: map[net.Listener]struct{}{}, conns: map[*conn]struct{}{}, maxCorkDelay: maxCorkDelay,
 	}
+	s.firstWindow = firstWindowFor(cfg.Memory)
 	s.connClosed.L = &s.mu
 	s.decompressing = make(chan struct{}, runtime.GOMAXPROCS(0))
 	s.inputs.New = func() any { return new(inputBuffer) }

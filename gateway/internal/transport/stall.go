@@ -35,7 +35,7 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 			idle = c.unreadForLocked(s, deliveredOffset, now)
 			underPressure = streamed > maxUnreadBytes
 			mayStay = s.incoming != nil && !s.ending // As in etcd, a client may pause a watch indefinitely.
-		case s.awaitsMemory && !s.requestComplete:
+		case s.awaitsMemory:
 			if now-s.progressAt >= longTimeout {
 				s.endLocked(statusOf(c.server.cfg.ErrNoMemory))
 			}

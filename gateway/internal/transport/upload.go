@@ -141,7 +141,7 @@ func (c *conn) makeRoom(s *Call, p []byte, totalSize int, hasProgress bool) (roo
 		s.neededWindow += need - s.recvWindow
 		s.recvWindow = need
 	}
-	s.isHeadHalfUsed = window <= headWindow/2
+	s.isHeadHalfUsed = window <= c.server.firstWindow/2
 	if !s.hasUploadSlot {
 		s.uploadBytes = int32(totalSize - messagePrefix)
 	}
@@ -181,22 +181,25 @@ func (c *conn) makeRoom(s *Call, p []byte, totalSize int, hasProgress bool) (roo
 	if totalSize <= minMaxFrame {
 		limit += shortReserve
 	}
+	heldBytes := room
 	if s.awaitsMemory {
+		// Config.Memory counts all of the first window. A wide one must not let fewer uploads wait on a connection.
+		heldBytes = min(room, headWindow)
 		// Leave room for the uploads whose turn comes first.
 		limit -= max(maxUploadBytes-c.uploads.bytes, 0)
 	}
-	grown := room - int(s.heldBytes)
+	grown := heldBytes - int(s.heldBytes)
 	if c.incompleteBytes+grown > limit {
 		c.resetLocked(s.id, codeEnhanceYourCalm)
 		return -1
 	}
 	c.incompleteBytes += grown
-	s.heldBytes = int32(room)
+	s.heldBytes = int32(heldBytes)
 	return room
 }
 
 // uploads limits how many large requests a connection receives at once, to bound their memory. A request is large if it
-// exceeds headWindow.
+// exceeds Server.firstWindow.
 type uploads struct {
 	// active counts the large requests that are allowed to upload now. bytes is the sum of their declared lengths.
 	active, bytes int

@@ -188,6 +188,37 @@ func TestUploadsThatCannotWait(t *testing.T) {
 	require.Zero(t, budget.UsedBytes())
 }
 
+// In ample memory, a request within streamWindow needs no further window. It still waits for its memory.
+func TestWideFirstWindow(t *testing.T) {
+	budget := memory.NewBudget(minWideBytes)
+	w := newWindowClient(t, claimingConfig(budget))
+	m := zeroAnswerRequest(askWrite, 1, streamWindow-100)
+	sendWhole := func() uint32 {
+		h, id := w.request(pathUnary, 0)
+		w.send(h, dataFrames(id, flagEndStream, m))
+		return id
+	}
+	id := sendWhole()
+	w.requireOK(id)
+	require.Zero(t, w.stateOf(id).granted)
+
+	var full memory.Request
+	require.True(t, full.TakeUpload(budget, 0, minWideBytes))
+	late := sendWhole()
+	w.advanceSeconds(59)
+	var ids []uint32
+	for range 2 * maxUploadBytes / streamWindow {
+		ids = append(ids, sendWhole())
+	}
+	w.cancel(ids[0])
+	w.advanceSeconds(1)
+	require.Equal(t, map[string]int{"8": 1}, w.awaitEnds(late))
+	require.Equal(t, len(ids)-1, budget.NumWaiting())
+	full.Release()
+	w.requireOK(ids[1:]...)
+	require.Zero(t, budget.UsedBytes())
+}
+
 // Uploads that wait must not fill the connection's memory, or each would be reset when its turn comes.
 func TestWaitingUploadsLeaveRoom(t *testing.T) {
 	budget := memory.NewBudget(256 * mib)
