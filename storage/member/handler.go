@@ -5,11 +5,11 @@ import (
 	"errors"
 
 	"go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 	"github.com/pebbledash/pebbledash/storage/internal/replica"
+	"github.com/pebbledash/pebbledash/storage/internal/replication"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/peer"
 	"github.com/pebbledash/pebbledash/storage/raftlog"
@@ -34,8 +34,8 @@ func (h handler) Raft(from uint64, g uint16, payload []byte) {
 	if i < 0 || i >= len(h.m.replicas.All) || h.m.gate.IgnoresRaft(from) {
 		return
 	}
-	msg := &raftpb.Message{}
-	if err := proto.Unmarshal(payload, msg); err != nil || msg.GetTo() != h.m.env.ID.MemberID {
+	msg, err := replication.Decode(payload)
+	if err != nil || msg.GetTo() != h.m.env.ID.MemberID {
 		return
 	}
 	if r := h.m.replicas.All[i]; h.allowsVote(r, msg) {

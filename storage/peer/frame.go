@@ -55,14 +55,17 @@ type record struct {
 	// id is the call's ID, or the raft group's ID if the record is a raft message.
 	id      uint64
 	payload []byte
+	// prefix is sent as the beginning of the payload. A received record has none.
+	prefix []byte
 	// call is the RPC whose request this record carries, if any. The field is cleared when the record leaves the send
 	// queue.
 	call *pendingCall
 }
 
 // size returns an upper bound of the record's encoded size.
-func (r *record) size() int { return maxRecordHead + len(r.payload) }
+func (r *record) size() int { return maxRecordHead + len(r.prefix) + len(r.payload) }
 
+// appendHead appends all that precedes r.payload.
 func (r *record) appendHead(b []byte) []byte {
 	b = append(b, r.kind)
 	switch r.kind {
@@ -78,7 +81,7 @@ func (r *record) appendHead(b []byte) []byte {
 	default:
 		b = binary.AppendUvarint(b, r.id)
 	}
-	return binary.AppendUvarint(b, uint64(len(r.payload)))
+	return append(binary.AppendUvarint(b, uint64(len(r.prefix)+len(r.payload))), r.prefix...)
 }
 
 // readHead reverses appendHead. It returns the length of the payload.
@@ -114,7 +117,7 @@ func encode(records []record, pool *bufferpool.Pool) mem.BufferSlice {
 	small := 0
 	large := 0
 	for i := range records {
-		small += maxRecordHead
+		small += maxRecordHead + len(records[i].prefix)
 		if n := len(records[i].payload); n < zeroCopyThreshold {
 			small += n
 		} else {

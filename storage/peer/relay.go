@@ -12,7 +12,7 @@ import (
 
 // relayed converts a one-way record for a detour.
 func relayed(p path, r record) record {
-	return record{kind: recordRelayed, method: r.kind, id: r.id, payload: p.wrap(r.payload)}
+	return record{kind: recordRelayed, method: r.kind, id: r.id, prefix: p.wrap(r.prefix), payload: r.payload}
 }
 
 // hop is this member's step on a detour.

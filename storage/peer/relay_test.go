@@ -77,6 +77,8 @@ func TestDetour(t *testing.T) {
 
 	a.Send(4, 5, []byte("entry"), false)
 	require.Equal(t, "entry from 1 in 5", receive(t, got))
+	a.SendParts(4, 5, []byte("en"), []byte("try"))
+	require.Equal(t, "entry from 1 in 5", receive(t, got))
 	a.SendControl(4, 6, []byte("vote"), false)
 	require.Equal(t, "vote from 1 in 6", receive(t, got))
 	a.Notify(4, []byte("promise"))

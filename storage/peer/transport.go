@@ -359,13 +359,18 @@ func (t *Transport) Send(to uint64, group uint16, payload []byte, lazy bool) {
 	t.send(to, record{kind: recordRaft, id: uint64(group), payload: payload}, mainLane, lazy)
 }
 
+// SendParts is like Send, for a message in two parts that is not lazy. It copies only the first.
+func (t *Transport) SendParts(to uint64, group uint16, prefix, rest []byte) {
+	t.send(to, record{kind: recordRaft, id: uint64(group), prefix: prefix, payload: rest}, mainLane, false)
+}
+
 // SendControl is like Send, for a small message. The message may overtake all traffic except for other such messages.
 func (t *Transport) SendControl(to uint64, group uint16, payload []byte, lazy bool) {
 	t.send(to, record{kind: recordRaft, id: uint64(group), payload: payload}, controlLane, lazy)
 }
 
 func (t *Transport) send(to uint64, r record, l lane, lazy bool) {
-	if len(r.payload) > MaxPayloadBytes {
+	if len(r.prefix)+len(r.payload) > MaxPayloadBytes {
 		if p := t.peer(to); p != nil {
 			p.drop(dropLong, 1)
 		}

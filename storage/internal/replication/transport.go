@@ -63,6 +63,10 @@ func (rt *Transport) Send(g mvcc.GroupID, messages []*raftpb.Message) {
 		return
 	}
 	for _, msg := range messages {
+		if prefix, data := encodeInParts(msg); data != nil && len(prefix)+len(data) <= rt.maxMessageBytes {
+			rt.network.Peers().SendParts(msg.GetTo(), uint16(g), prefix, data)
+			continue
+		}
 		payload, err := proto.Marshal(msg)
 		if err != nil {
 			panic(err)
