@@ -122,6 +122,11 @@ func (d *DB) GetCopy(key []byte) ([]byte, error) {
 // NewBatch returns an empty, write-only batch.
 func (d *DB) NewBatch() *Batch { return d.pebble.NewBatch() }
 
+// NewReusedBatch is like NewBatch, but the batch keeps a buffer of up to maxBytes when it is reset. The default is 1 MiB.
+func (d *DB) NewReusedBatch(maxBytes int) *Batch {
+	return d.pebble.NewBatch(pebble.WithMaxRetainedSizeBytes(maxBytes))
+}
+
 // Commit commits a batch without a sync, and counts its bytes for [DB.CheckWritable] and [DB.Debt].
 func (d *DB) Commit(b *Batch) error {
 	d.unflushed.committedBytes.Add(int64(b.Len()))

@@ -87,8 +87,9 @@ type Config struct {
 	FS FS
 	// Disk, if set, paces the writes of tables and blob files.
 	Disk *headroom.Disk
-	// IsUnpaced is set if no raft log shares the disk, as in a restore. Tables and blob files then leave the disk no pauses.
-	IsUnpaced bool
+	// IsRestore is set if the database is only being filled, and no raft log shares the disk. Tables and blob files then
+	// leave the disk no pauses, and a commit waits for the flush before it takes a third memtable.
+	IsRestore bool
 	// EnableWAL enables the write-ahead log. Without it, a crash rolls the database back to its last memtable flush.
 	EnableWAL bool
 	// CacheBytes bounds the block cache, if Cache is nil.
@@ -151,7 +152,7 @@ func Open(cfg Config) (*DB, error) {
 		}
 	}
 	pace := &writeback{disk: cfg.Disk}
-	tables := &bufferedFS{FS: stop, pace: pace, isUnpaced: cfg.IsUnpaced}
+	tables := &bufferedFS{FS: stop, pace: pace, isUnpaced: cfg.IsRestore}
 	opts := &pebble.Options{
 		FormatMajorVersion:          formatVersion,
 		DisableWAL:                  !cfg.EnableWAL,
@@ -166,6 +167,12 @@ func Open(cfg Config) (*DB, error) {
 		MaxManifestFileSize:         cmp.Or(cfg.manifestBytes, manifestBytes),
 		Logger:                      logger{cfg.Logger, stop.abort},
 		EventListener:               listener(cfg),
+	}
+	if cfg.IsRestore {
+		// The flushes set the pace anyway. Pebble reuses two memtables, whereas each further one costs its page faults.
+		opts.MemTableStopWritesThreshold = 2
+		opts.EventListener.WriteStallBegin = nil
+		opts.EventListener.WriteStallEnd = nil
 	}
 	var held *heldFS
 	if shares := openfiles.Shares(); cfg.HoldFiles {

@@ -23,7 +23,7 @@ type bufferedFS struct {
 	vfs.FS
 	pace *writeback
 	debt *debtMeter
-	// isUnpaced is Config.IsUnpaced.
+	// isUnpaced is Config.IsRestore.
 	isUnpaced bool
 }
 

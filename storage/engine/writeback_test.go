@@ -79,7 +79,7 @@ func TestPortionsFollowTheDebt(t *testing.T) {
 func TestUnpacedFlushHasNoPortions(t *testing.T) {
 	fs := &portionFS{FS: vfs.Default}
 	db, err := Open(Config{
-		Dir: t.TempDir(), FS: fs, MemTableBytes: 32 << 20, IsUnpaced: true,
+		Dir: t.TempDir(), FS: fs, MemTableBytes: 32 << 20, IsRestore: true,
 		Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { t.Error(err) },
 	})
 	require.NoError(t, err)

@@ -24,7 +24,6 @@ type Replay struct {
 func NewReplay(db *engine.DB, groups []GroupID, groupOf func(key []byte) GroupID, revision int64) *Replay {
 	r := &Replay{rows: NewRestore(db, groups, groupOf), revision: revision}
 	r.rows.last = Revision{Main: revision, Sub: maxSub}
-	r.rows.rewritten = nil
 	return r
 }
 

@@ -57,7 +57,7 @@
 //	view_readahead.go   batched reading of a View's versions
 //	raise.go            the revision at which a store continues after a loss of writes
 //	restore.go          import of etcd's snapshot files
-//	restore_rewritten.go  the keys of such an import that may have left their lease
+//	restore_filters.go  the keys of such an import that may have a head row, or may have left their lease
 //	delta.go            the versions between two revisions, for incremental backups
 //	backup_adopter.go   restore of a full backup's checkpoint
 //	backup_replay.go    restore of incremental backups on top of a full backup

@@ -8,8 +8,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// restoreBatchBytes is the approximate size of one batch of a Restore. Pebble reuses only buffers of up to 1 MiB.
-const restoreBatchBytes = 256 << 10
+const (
+	// restoreBatchBytes is the approximate size of one batch of a Restore.
+	restoreBatchBytes = 256 << 10
+	// maxRestoreBufferBytes is the size up to which a batch's buffer is reused. It has room for a value of 1.5 MiB.
+	maxRestoreBufferBytes = 4 << 20
+)
 
 // Restore loads the contents of a snapshot file into empty groups, before their raft logs are created. It is not safe
 // for concurrent use.
@@ -20,11 +24,13 @@ type Restore struct {
 	groups  []GroupID
 	groupOf func(key []byte) GroupID
 
-	batch   *engine.Batch
+	batch *engine.Batch
+	// index holds the new rows of the revision index. They come in order, which Pebble exploits only within a batch.
+	index   *engine.Batch
 	last    Revision
 	written map[GroupID]int64
-	// rewritten is nil if the groups were not empty.
-	rewritten *rewrittenKeys
+	// filters is nil unless ExpectBytes was called.
+	filters *restoreFilters
 	// leases holds the IDs of the restored leases.
 	leases                    map[int64]bool
 	keyBuf, valueBuf, headBuf []byte
@@ -33,8 +39,8 @@ type Restore struct {
 // NewRestore returns a Restore that writes to the given groups in db.
 func NewRestore(db *engine.DB, groups []GroupID, groupOf func(key []byte) GroupID) *Restore {
 	return &Restore{
-		db: db, groups: groups, groupOf: groupOf, batch: db.NewBatch(),
-		written: map[GroupID]int64{}, leases: map[int64]bool{}, rewritten: new(rewrittenKeys),
+		db: db, groups: groups, groupOf: groupOf, batch: db.NewReusedBatch(maxRestoreBufferBytes), index: db.NewBatch(),
+		written: map[GroupID]int64{}, leases: map[int64]bool{},
 	}
 }
 
@@ -57,20 +63,22 @@ func (r *Restore) Version(v *Version) error {
 			rev.Main, rev.Sub, v.Key, v.Head.Version, v.Head.Create, v.Head.Mod)
 	}
 	r.last = rev
-	if r.rewritten != nil {
-		r.rewritten.add(v)
-	}
 	g := r.groupOf(v.Key)
+	// Only the metadata go into r.valueBuf, so that the value is copied once.
 	r.valueBuf = r.valueBuf[:0]
+	var value []byte
 	if !v.Tombstone {
-		r.valueBuf = appendRecord(r.valueBuf, v.Head, v.Value)
+		r.valueBuf = appendRecord(r.valueBuf, v.Head, nil)
+		value = v.Value
 	}
-	r.written[g] += versionBytes(v.Key, len(r.valueBuf))
+	recordBytes := len(r.valueBuf) + len(value)
+	r.written[g] += versionBytes(v.Key, recordBytes)
+	r.filters.add(v, needsHeadRow(recordBytes))
 	var err error
 	r.keyBuf = g.headKey(r.keyBuf[:0], v.Key)
-	if v.Tombstone {
+	if v.Tombstone && r.filters.mayHaveHeadRow(v.Key) {
 		err = r.delete(r.keyBuf)
-	} else if needsHeadRow(len(r.valueBuf)) {
+	} else if needsHeadRow(recordBytes) {
 		r.headBuf = (&headRow{v.Head, rev.Sub}).append(r.headBuf[:0])
 		err = r.set(r.keyBuf, r.headBuf)
 	}
@@ -78,7 +86,7 @@ func (r *Restore) Version(v *Version) error {
 		return err
 	}
 	r.keyBuf = g.dataKey(r.keyBuf[:0], v.Key, rev)
-	if err := r.set(r.keyBuf, r.valueBuf); err != nil {
+	if err := r.setJoined(r.keyBuf, r.valueBuf, value); err != nil {
 		return err
 	}
 	if !v.Tombstone && v.Head.Lease != 0 {
@@ -89,7 +97,7 @@ func (r *Restore) Version(v *Version) error {
 		}
 	}
 	r.keyBuf = g.revsKey(r.keyBuf[:0], rev)
-	return r.set(r.keyBuf, v.Key)
+	return r.index.Set(r.keyBuf, v.Key, nil) // It is smaller than r.batch, and is committed with it.
 }
 
 // Lease adds a lease.
@@ -100,8 +108,15 @@ func (r *Restore) Lease(id, ttl, remaining int64) error {
 	return r.set(r.keyBuf, r.valueBuf)
 }
 
-func (r *Restore) set(key, value []byte) error {
-	err := r.batch.Set(key, value, nil)
+func (r *Restore) set(key, value []byte) error { return r.setJoined(key, value, nil) }
+
+// setJoined writes a row whose value has two parts.
+func (r *Restore) setJoined(key, first, second []byte) error {
+	row := r.batch.SetDeferred(len(key), len(first)+len(second))
+	copy(row.Key, key)
+	copy(row.Value, first)
+	copy(row.Value[len(first):], second)
+	err := row.Finish()
 	if err == nil && r.batch.Len() >= restoreBatchBytes {
 		err = r.commit()
 	}
@@ -119,10 +134,13 @@ func (r *Restore) delete(key []byte) error {
 }
 
 func (r *Restore) commit() error {
-	err := r.batch.Commit(engine.NoSync)
-	err = errors.Join(err, r.batch.Close())
-	r.batch = r.db.NewBatch()
-	return err
+	for _, b := range []*engine.Batch{r.index, r.batch} {
+		if err := b.Commit(engine.NoSync); err != nil {
+			return err
+		}
+		b.Reset()
+	}
+	return nil
 }
 
 // Finish sets every group to the given revision, and flushes the restored data. compactedRev and scrubbedRev may be 0.
@@ -199,7 +217,7 @@ func (r *Restore) pruneLeaseIndex(ctx context.Context, s *Store, fn func(lease i
 	lower, upper := s.group.bounds(tableAttach)
 	return s.each(lower, upper, func(row, _ []byte) error {
 		lease, key := splitAttachKey(row)
-		if !r.rewritten.mayHave(key) {
+		if !r.filters.mayHaveLeftLease(key) {
 			return fn(lease)
 		}
 		h, live, err := s.Head(key)
@@ -214,4 +232,4 @@ func (r *Restore) pruneLeaseIndex(ctx context.Context, s *Store, fn func(lease i
 }
 
 // Drop releases the restore's resources, whether or not it has finished.
-func (r *Restore) Drop() { _ = r.batch.Close() }
+func (r *Restore) Drop() { _ = errors.Join(r.index.Close(), r.batch.Close()) }

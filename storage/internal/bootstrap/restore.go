@@ -238,7 +238,7 @@ func (c *RestoreConfig) memTableBytes() uint64 {
 	if c.File == nil {
 		return minBytes
 	}
-	// Up to four memtables exist at once.
+	// Up to three memtables exist at once, counting the small ones with which Pebble begins.
 	return uint64(max(min(c.File.Size()/flushes, maxBytes, cmp.Or(c.MemoryBytes/4, maxBytes)), minBytes))
 }
 
@@ -284,7 +284,7 @@ func restoreState(ctx context.Context, cfg RestoreConfig, dir *datadir.Dir) (Res
 	breaker := engine.NewBreaker(func(err error) error { return fmt.Errorf("%w: %w", errUnwritable, err) })
 	err := breaker.Do(func() error {
 		db, err := engine.Open(engine.Config{
-			Dir: dir.StateDir(), FS: cfg.FS, MemTableBytes: cfg.memTableBytes(), IsUnpaced: true,
+			Dir: dir.StateDir(), FS: cfg.FS, MemTableBytes: cfg.memTableBytes(), IsRestore: true,
 			CacheBytes: restoreCacheBytes + 2*int64(cfg.memTableBytes()), // Pebble counts the memtables too.
 			Logger:     cfg.Logger, Fatal: breaker.Fatal,
 		})
@@ -325,6 +325,7 @@ func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *Res
 	}
 	to := mvcc.NewRestore(db, groups, cfg.Routes.Of)
 	defer to.Drop()
+	to.ExpectBytes(cfg.File.Size())
 	compacted, scrubbed, err := cfg.File.Compacted()
 	if err != nil {
 		return err
