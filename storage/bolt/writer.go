@@ -319,8 +319,9 @@ func (w *Writer) writeLeaf(l *leaf, endPage uint64) (page uint64) {
 	return page
 }
 
-// maxKeptBytes is the capacity above which a leaf's buffer is dropped instead of being reused.
-const maxKeptBytes = 1 << 20
+// maxKeptBytes is the capacity above which a leaf's buffer is dropped instead of being reused. It has room for a
+// value of etcd's default limit, 1.5 MiB.
+const maxKeptBytes = 2 << 20
 
 func (w *Writer) writeBranch(b *branch, endPage uint64) (page uint64) {
 	size := headerLen

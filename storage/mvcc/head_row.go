@@ -51,6 +51,15 @@ func (h *headRow) decode(row []byte) error {
 	return nil
 }
 
+// read decodes the iterator's current row.
+func (h *headRow) read(it *engine.Iterator) error {
+	row, err := it.ValueAndErr()
+	if err != nil {
+		return err
+	}
+	return h.decode(row)
+}
+
 func (h *headRow) describes(rev Revision) bool { return h.Mod == rev.Main && h.sub == rev.Sub }
 
 // maxOverwrittenHeadRows is the number of overwritten head rows from which a seek is cheaper than a step. A memtable
@@ -62,11 +71,7 @@ const maxOverwrittenHeadRows = 32
 // scratch buffer.
 func (h *headRow) skip(it *engine.Iterator, seek func(*engine.Iterator, []byte) bool, buf *[]byte) (ok bool, err error) {
 	for isHeadRow(it.Key()) {
-		row, err := it.ValueAndErr()
-		if err == nil {
-			err = h.decode(row)
-		}
-		if err != nil {
+		if err := h.read(it); err != nil {
 			return false, err
 		}
 		if h.Version > maxOverwrittenHeadRows {

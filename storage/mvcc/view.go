@@ -121,8 +121,53 @@ func (v *View) Versions(ctx context.Context, fn func(*Version) error) error {
 // VersionsByKey calls fn for every version. It visits each store's keys in order, and each key's versions newest first.
 // It is faster than [View.Versions].
 func (v *View) VersionsByKey(ctx context.Context, fn func(row *Version, isNewest bool) error) error {
-	w := &v.walk
 	var row Version
+	return v.eachByKey(ctx, func(data *engine.Iterator, _ *Outline, isNewest bool, _ *headRow) error {
+		if err := row.read(data); err != nil {
+			return err
+		}
+		return fn(&row, isNewest)
+	})
+}
+
+// Outline describes a version without its value. Key is valid only until the next version is read.
+type Outline struct {
+	Rev Revision
+	Key []byte
+	// Bytes is the size of the value, plus those of the create revision, version and lease as varints. It is 0 for a
+	// tombstone.
+	Bytes int
+	// Lease is set only in the newest version of a key.
+	Lease int64
+}
+
+// Outlines is like [View.VersionsByKey], but reads a large value only if its lease is needed and no head row has it.
+func (v *View) Outlines(ctx context.Context, fn func(*Outline)) error {
+	var row Version
+	return v.eachByKey(ctx, func(data *engine.Iterator, o *Outline, isNewest bool, head *headRow) error {
+		value := data.LazyValue()
+		o.Bytes = value.Len()
+		switch {
+		case !isNewest || o.Bytes == 0:
+		case head.describes(o.Rev):
+			o.Lease = head.Lease
+		default:
+			if err := row.read(data); err != nil {
+				return err
+			}
+			o.Lease = row.Head.Lease
+		}
+		fn(o)
+		return nil
+	})
+}
+
+// eachByKey calls fn with an iterator at each version. It sets only the outline's revision and key. head is the last head
+// row that the iterator has passed.
+func (v *View) eachByKey(ctx context.Context, fn func(data *engine.Iterator, o *Outline, isNewest bool, head *headRow) error) error {
+	w := &v.walk
+	var o Outline
+	var head headRow
 	steps := 0
 	for i := range w.stores {
 		data, err := w.dataOf(&w.stores[i])
@@ -138,6 +183,9 @@ func (v *View) VersionsByKey(ctx context.Context, fn func(row *Version, isNewest
 				}
 			}
 			if isHeadRow(data.Key()) {
+				if err := head.read(data); err != nil {
+					return err
+				}
 				continue
 			}
 			key, rev, err := splitDataKey(data.Key())
@@ -147,17 +195,11 @@ func (v *View) VersionsByKey(ctx context.Context, fn func(row *Version, isNewest
 			if rev.Main > v.Revision {
 				continue
 			}
-			rec, err := data.ValueAndErr()
-			if err != nil {
-				return fmt.Errorf("mvcc: cannot read a version of a key: %w", err)
-			}
-			if err := row.set(rev, key, rec); err != nil {
-				return err
-			}
 			newest := !hasLast || !bytes.Equal(last, key)
 			last = append(last[:0], key...)
 			hasLast = true
-			if err := fn(&row, newest); err != nil {
+			o = Outline{Rev: rev, Key: key}
+			if err := fn(data, &o, newest, &head); err != nil {
 				return err
 			}
 		}

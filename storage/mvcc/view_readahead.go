@@ -5,6 +5,8 @@ import (
 	"cmp"
 	"context"
 	"slices"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
 // A View returns versions in revision order, but Pebble stores them in key order. To avoid decompressing a block for
@@ -21,6 +23,9 @@ const (
 	batchCopies = 3
 	// firstBatchRows is the target number of rows in the first batch. Later batches adapt to the size of the rows.
 	firstBatchRows = 1 << 10
+	// minUnbatchedBytes is the size from which a value in a blob file is not copied into a batch. It fills a block almost
+	// alone, so the order of the reads does not matter.
+	minUnbatchedBytes = 64 << 10
 )
 
 // A Lender has memory that a [View] may use to read ahead. Its methods take the whole size, and do not block.
@@ -36,7 +41,12 @@ type rowBatch struct {
 	rows []batchRow
 	// data holds the bytes of all keys and encoded versions, concatenated. Each batchRow has offsets into it.
 	data []byte
+	// maxBytes is the limit under which the batch was filled.
+	maxBytes int
 }
+
+// claimedBytes returns the size for which the batch's memory is counted. A single row may have exceeded b.maxBytes.
+func (b *rowBatch) claimedBytes() int { return max(b.maxBytes, cap(b.data)) }
 
 // batchRow locates the key and value of one revision in a [rowBatch].
 type batchRow struct {
@@ -44,6 +54,7 @@ type batchRow struct {
 	// store is an index into walk.stores.
 	store int
 	// These are offsets into rowBatch.data: data[key:rec] is the key, and data[rec:end] is the encoded version.
+	// If the version is left out (see minUnbatchedBytes), end is 0.
 	key, rec, end int
 }
 
@@ -100,7 +111,7 @@ func (bt *batcher) resize(m Lender, hasWaited bool, other *rowBatch) {
 		bt.maxBytes = minBatchBytes
 	}
 	// The other batch is in use, and counts until it is replaced.
-	if bt.maxBytes == minBatchBytes && cap(other.data) <= minBatchBytes {
+	if bt.maxBytes == minBatchBytes && other.claimedBytes() <= minBatchBytes {
 		m.Resize(0)
 	}
 }
@@ -151,29 +162,49 @@ func (bt *batcher) fetch(b *rowBatch, rows []batchRow) (fits bool, err error) {
 			return false, err
 		}
 		bt.seek = s.store.group.dataKey(bt.seek[:0], key(i), rows[i].rev)
-		rec, err := recordAt(data, data.SeekGE(bt.seek), bt.seek, key(i), rows[i].rev)
-		if err != nil {
-			return false, err
+		found := data.SeekGE(bt.seek)
+		isLeftOut := found && isUnbatched(data)
+		var rec []byte
+		if !isLeftOut {
+			if rec, err = recordAt(data, found, bt.seek, key(i), rows[i].rev); err != nil {
+				return false, err
+			}
 		}
-		if len(b.data)+len(key(i))+len(rec) > bt.maxBytes && len(rows) > 1 {
+		size := len(b.data) + len(key(i)) + len(rec)
+		if size > bt.maxBytes && len(rows) > 1 {
 			return false, nil
+		}
+		if size > cap(b.data) {
+			b.data = append(make([]byte, 0, max(min(2*size, bt.maxBytes), size)), b.data...)
 		}
 		row := &b.rows[i]
 		row.key = len(b.data)
-		b.data = append(b.data, key(i)...)
-		row.rec = len(b.data)
-		b.data = append(b.data, rec...)
-		row.end = len(b.data)
+		row.rec = row.key + len(key(i))
+		b.data = append(append(b.data, key(i)...), rec...)
+		if !isLeftOut {
+			row.end = size
+		}
 	}
 	return true, nil
 }
 
-// each calls fn for every row of a batch.
-func (b *rowBatch) each(fn func(*Version) error) error {
+// isUnbatched reports whether a batch leaves out the iterator's value.
+func isUnbatched(data *engine.Iterator) bool {
+	value := data.LazyValue()
+	return value.Fetcher != nil && value.Len() >= minUnbatchedBytes
+}
+
+// each calls fn for every row of a batch. The given walk reads the versions that the batch leaves out.
+func (b *rowBatch) each(lookups *walk, fn func(*Version) error) (err error) {
 	var v Version
 	for i := range b.rows {
 		row := &b.rows[i]
-		if err := v.set(row.rev, b.data[row.key:row.rec], b.data[row.rec:row.end]); err != nil {
+		if key := b.data[row.key:row.rec]; row.end > 0 {
+			err = v.set(row.rev, key, b.data[row.rec:row.end])
+		} else {
+			err = lookups.readAt(row.store, key, row.rev, &v)
+		}
+		if err != nil {
 			return err
 		}
 		if err := fn(&v); err != nil {
@@ -185,6 +216,11 @@ func (b *rowBatch) each(fn func(*Version) error) error {
 
 // eachVersion calls fn for each version that w visits, while another goroutine reads ahead. m may be nil.
 func eachVersion(ctx context.Context, w *walk, m Lender, fn func(*Version) error) error {
+	lookups, err := w.clone(ctx)
+	if err != nil {
+		return err
+	}
+	defer lookups.close()
 	// Keep the caller's context, because its cancellation may take a moment to reach the child context below.
 	caller := ctx
 	ctx, cancel := context.WithCancel(ctx)
@@ -208,11 +244,10 @@ func eachVersion(ctx context.Context, w *walk, m Lender, fn func(*Version) error
 				r.resize(m, hasWaited, other)
 			}
 			other = b
-			if cap(b.data) != r.maxBytes {
-				// Allocate the maximum size now, so that appends need not copy the buffer. This is cheap, because the OS
-				// provides memory only for the pages that get written.
-				*b = rowBatch{data: make([]byte, 0, r.maxBytes)}
+			if b.claimedBytes() > r.maxBytes {
+				*b = rowBatch{}
 			}
+			b.maxBytes = r.maxBytes
 			if failed = caller.Err(); failed == nil {
 				failed = r.read(b)
 			}
@@ -228,10 +263,9 @@ func eachVersion(ctx context.Context, w *walk, m Lender, fn func(*Version) error
 			}
 		}
 	}()
-	var err error
 	for b := range full {
 		if err == nil {
-			err = b.each(fn)
+			err = b.each(lookups, fn)
 		}
 		if err != nil {
 			cancel()

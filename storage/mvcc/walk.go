@@ -217,6 +217,30 @@ func (w *walk) read(v *Version) error {
 	return v.set(w.rev, w.key, rec)
 }
 
+// clone returns a walk over the same read views, for another goroutine.
+//
+// REQUIRES: the walk has no key span and no pending bulk deletes.
+func (w *walk) clone(ctx context.Context) (*walk, error) {
+	c := &walk{ctx: ctx}
+	for _, s := range w.stores {
+		revs, err := s.revs.Clone(engine.CloneOptions{})
+		if err != nil {
+			c.close()
+			return nil, fmt.Errorf("mvcc: cannot open an iterator for a read view: %w", err)
+		}
+		c.stores = append(c.stores, storeWalk{store: s.store, revs: revs, number: s.number})
+	}
+	return c, nil
+}
+
+// readAt is like read, for a change that another walk has found in w.stores[store]. The walk cannot advance afterwards.
+func (w *walk) readAt(store int, key []byte, rev Revision, v *Version) error {
+	w.cur = &w.stores[store]
+	w.key = key
+	w.rev = rev
+	return w.read(v)
+}
+
 // record returns the value and metadata of the current change, as stored on disk. The result is empty for a deletion,
 // and is valid until the next call on w.
 func (w *walk) record() ([]byte, error) {

@@ -107,6 +107,16 @@ func versionSize(v *mvcc.Version) int {
 		numSize(fieldVersion, v.Head.Version) + bytesSize(fieldValue, v.Value) + numSize(fieldLease, v.Head.Lease)
 }
 
+// maxRowSize bounds the size of a version's row in the bucket "key", with the row's key. It is a few bytes too high at most.
+func maxRowSize(v *mvcc.Outline) int {
+	size := revisionLen + bytesSize(fieldKey, v.Key)
+	if v.Bytes == 0 {
+		return size + 1 // the tombstone's mark
+	}
+	const tagBytes = 4 // for the create revision, the version, the value and the lease
+	return size + numSize(fieldMod, v.Rev.Main) + tagBytes + protowire.SizeBytes(v.Bytes)
+}
+
 // appendVersion encodes v as an mvccpb.KeyValue, without an intermediate copy.
 func appendVersion(dst []byte, v *mvcc.Version) []byte {
 	dst = appendBytes(dst, fieldKey, v.Key)

@@ -66,7 +66,7 @@ type Writer struct {
 	leases []Lease
 	// leaseIDs has the IDs in Writer.leases, and tells for each whether a key in the snapshot uses it.
 	leaseIDs map[int64]bool
-	// These fields count the rows and bytes in the bbolt bucket named "key".
+	// These fields count the rows in the bbolt bucket named "key", and bound their bytes.
 	rows, bytes int64
 }
 
@@ -80,7 +80,7 @@ func New(ctx context.Context, src Source) (*Writer, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := src.View.VersionsByKey(ctx, wr.count); err != nil {
+	if err := src.View.Outlines(ctx, wr.count); err != nil {
 		return nil, fmt.Errorf("snapshot: %w", err)
 	}
 	if len(src.KeyPrefix) > 0 {
@@ -122,19 +122,15 @@ func (wr *Writer) Write(ctx context.Context, out io.Writer) error {
 const revokedTTL = 1
 
 // count adds v to wr.rows and wr.bytes, the totals of the bucket "key". Versions arrive in key order.
-func (wr *Writer) count(v *mvcc.Version, newest bool) error {
+func (wr *Writer) count(v *mvcc.Outline) {
 	if !bytes.HasPrefix(v.Key, wr.src.KeyPrefix) {
-		return nil
+		return
 	}
 	wr.rows++
-	wr.bytes += revisionLen + int64(versionSize(v))
-	if v.Tombstone {
-		wr.bytes++
+	wr.bytes += int64(maxRowSize(v))
+	if v.Lease != 0 {
+		wr.noteLease(v.Lease)
 	}
-	if newest && v.Head.Lease != 0 {
-		wr.noteLease(v.Head.Lease)
-	}
-	return nil
 }
 
 // noteLease adds a live key's lease to the snapshot, unless the lease is already there.
