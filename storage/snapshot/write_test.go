@@ -49,6 +49,7 @@ func TestLargeValuesAreReadOnceAndNotCollected(t *testing.T) {
 // A large value has its lease in a head row too, but that row may describe a later version.
 func TestRevokedLeasesOfLargeValues(t *testing.T) {
 	s := newStores(t)
+	s.all[0].EnableHeadRows()
 	value := make([]byte, 1000)
 	for i, lease := range []int64{7, 8, 9} {
 		rev := int64(2 + i)
