@@ -8,6 +8,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
 	"github.com/pebbledash/pebbledash/storage/internal/membership"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 )
 
 // TimeOf calls [tokenkeys.Clocks.TimeOf].
@@ -60,8 +61,13 @@ func (m *Member) MemberPromote(ctx context.Context, id uint64) ([]Info, error) {
 }
 
 // LinearizableMembers returns the cluster's members, including every change that was acknowledged before the call.
+// Afterwards this member's records are as recent.
 func (m *Member) LinearizableMembers(ctx context.Context) ([]Info, error) {
-	return m.reconfig.LinearizableMembers(ctx)
+	reply, err := m.seq.CallLinearizable(ctx, peerapi.MethodLinearizableMembers, nil, 0)
+	if err != nil {
+		return nil, err
+	}
+	return membership.DecodeMembers(reply)
 }
 
 // TokenKeys calls [tokenkeys.Ring.Of].

@@ -171,6 +171,19 @@ func (m *Member) TermAfterHeartbeat(from, term uint64) (uint64, error) {
 	return m.Term(), err
 }
 
+// BlockCore keeps core's loop busy until release is closed. Meanwhile the member sends and answers no heartbeats.
+func (m *Member) BlockCore(release <-chan struct{}) error {
+	blocked := make(chan struct{})
+	err := m.replicas.Core.Progress(func(map[uint64]group.Progress) {
+		close(blocked)
+		<-release
+	})
+	if err == nil {
+		<-blocked
+	}
+	return err
+}
+
 // Admit returns an error if the member refuses connections from the given member.
 func (m *Member) Admit(from uint64) error { return handler{m}.Admit(from) }
 

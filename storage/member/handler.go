@@ -121,6 +121,8 @@ func (h handler) Call(ctx context.Context, from uint64, method byte, payload []b
 		err = m.handover.ServeLeaving(ctx, from)
 	case !m.seq.IsLocal():
 		err = group.ErrNotSequencer
+	case method == peerapi.MethodConfirmed:
+		reply, err = m.seq.ServeConfirmed(ctx, h.asFollower(from), payload)
 	default:
 		reply, err = h.serveAsSequencer(ctx, method, payload)
 	}
@@ -138,11 +140,7 @@ func (h handler) serveBatch(from uint64, calls []*peer.Incoming) {
 			writes = append(writes, c)
 			continue
 		}
-		follower := from
-		if h.m.gate.IgnoresRaft(from) {
-			follower = 0 // Its answer to a heartbeat would not count either.
-		}
-		h.m.seq.ServePointAsync(follower, c.Payload(), func(reply []byte, err error) {
+		h.m.seq.ServePointAsync(h.asFollower(from), c.Payload(), func(reply []byte, err error) {
 			if err != nil {
 				err = peerapi.ToRemote(err)
 			}
@@ -154,6 +152,14 @@ func (h handler) serveBatch(from uint64, calls []*peer.Incoming) {
 	if len(writes) > 0 {
 		h.m.writes.serveBatch(from, writes)
 	}
+}
+
+// asFollower returns the caller's ID if its term may confirm this sequencer, and otherwise 0.
+func (h handler) asFollower(from uint64) uint64 {
+	if h.m.gate.IgnoresRaft(from) {
+		return 0 // Its answer to a heartbeat would not count either.
+	}
+	return from
 }
 
 // onCallsDone receives the answers to forwarded writes.

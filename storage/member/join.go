@@ -32,7 +32,7 @@ func (h handler) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 		// sequencer can be elected until this request is answered.
 		ctx, cancel := context.WithTimeout(ctx, m.cfg.electionTimeout())
 		defer cancel()
-		if members, err := m.LinearizableMembers(ctx); err == nil {
+		if members, err := m.reconfig.LinearizableMembers(ctx); err == nil {
 			answer.Members = members
 		}
 		if err := m.raiser.CheckJoiner(ctx, q.Formats); err != nil {

@@ -32,8 +32,8 @@ func (m *Member) LeaseKeys(id int64) ([][]byte, error) {
 
 // Leases returns the IDs of all leases. The sequencer sorts the leases by expiry. Other members sort them by ID.
 //
-// The read is normally linearizable. If no leader appears within two election timeouts, Leases falls back to the local
-// list, which may be stale.
+// The read is normally linearizable, and leaves this member's records as recent. If no leader appears within two
+// election timeouts, Leases falls back to the local list, which may be stale.
 func (m *Member) Leases(ctx context.Context) ([]int64, error) {
 	election, cancel := context.WithTimeout(ctx, 2*m.cfg.electionTimeout())
 	defer cancel()
@@ -53,12 +53,5 @@ func (m *Member) LeaseRenewBatch(ctx context.Context, ids []int64) ([]int64, err
 
 // LeaseTimeToLive calls [leasing.Keeper.TimeToLive].
 func (m *Member) LeaseTimeToLive(ctx context.Context, id int64, keys bool) (LeaseInfo, error) {
-	info, err := m.leaseKeeper.TimeToLive(ctx, id, keys)
-	if errors.Is(err, lease.ErrNotFound) && !m.seq.IsLocal() {
-		// An error carries no revision, and the response must not show one at which the lease was still alive.
-		if _, err := m.reads.linearizableRevision(ctx, 0); err != nil {
-			return LeaseInfo{}, err
-		}
-	}
-	return info, err
+	return m.leaseKeeper.TimeToLive(ctx, id, keys)
 }

@@ -134,7 +134,7 @@ func (m *Member) buildRequestPaths() {
 		compactions: m.compactions, records: m.records, leases: m.leases, restrictions: m.restrictions,
 		reads: m.reads, metrics: m.metrics, planes: m.cfg.Planes, maxAnswerBytes: m.cfg.MaxAnswerBytes, isPaced: !m.cfg.NoPacing,
 	}
-	m.leaseKeeper = leasing.NewKeeper(m.env, m.leases, m.seq, leasing.KeeperConfig{ReadIndex: m.reads.readIndex, DoLocal: m.writes.doLocal})
+	m.leaseKeeper = leasing.NewKeeper(m.env, m.leases, m.seq, leasing.KeeperConfig{DoLocal: m.writes.doLocal})
 }
 
 // buildClusterParts builds the parts that move leaders, change members, and agree on formats and keys.

@@ -83,7 +83,7 @@ func (p *publisher) homeAfter(known identity.Home) identity.Home {
 func (p *publisher) awaitRecords(ctx context.Context) error {
 	askCtx, cancel := p.env.WithRequestTimeout(ctx)
 	defer cancel()
-	point, err := p.reads.awaitPoint(askCtx, mvcc.OnlyCore)
+	point, err := p.reads.seq.AwaitPoint(askCtx, mvcc.OnlyCore)
 	if err != nil {
 		return err
 	}

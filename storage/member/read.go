@@ -163,7 +163,7 @@ func (rp *readPath) linearizableRevision(ctx context.Context, groups mvcc.GroupS
 	}
 	ctx, cancel := rp.env.WithRequestTimeout(ctx)
 	defer cancel()
-	p, err := rp.awaitPoint(ctx, groups)
+	p, err := rp.seq.AwaitPoint(ctx, groups)
 	rp.env.Trace(ctx).Mark(tracing.ReadPointReceived)
 	if err == nil {
 		rp.replicas.Line.ObserveRevision(p.Revision)
@@ -183,16 +183,6 @@ func (rp *readPath) linearizableRevision(ctx context.Context, groups mvcc.GroupS
 	}
 	rp.metrics.observeReadIndex(err)
 	return p.Revision, err
-}
-
-// awaitPoint asks the sequencer which revision and log indexes this member must reach before it serves a linearizable
-// read. It retries if the sequencer changes.
-func (rp *readPath) awaitPoint(ctx context.Context, groups mvcc.GroupSet) (p revline.Point, err error) {
-	err = rp.seq.Retry(ctx, func(ctx context.Context) (err error) {
-		p, err = rp.seq.Point(ctx, groups)
-		return err
-	})
-	return p, err
 }
 
 // ReadIndex waits until this member has applied all writes that were acknowledged before the call. It returns a

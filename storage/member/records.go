@@ -11,7 +11,8 @@ func (m *Member) Records(name string) (version int64, rows map[string][]byte, er
 	return m.records.Get(name)
 }
 
-// LinearizableRecords is like Records, but includes every change acknowledged before the call.
+// LinearizableRecords is like Records, but includes every change acknowledged before the call. Afterwards the other
+// tables are as recent.
 func (m *Member) LinearizableRecords(
 	ctx context.Context, name string,
 ) (version int64, rows map[string][]byte, err error) {

@@ -2,6 +2,7 @@ package leasing
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -33,8 +34,6 @@ const (
 
 // KeeperConfig connects a [Keeper] to the paths of reads and writes.
 type KeeperConfig struct {
-	// ReadIndex waits until this member has applied all acknowledged writes.
-	ReadIndex func(context.Context) (int64, error)
 	// DoLocal runs a write on this member, which must be the sequencer.
 	DoLocal func(context.Context, evaluate.Op, evaluate.TableVersion) (evaluate.Result, error)
 }
@@ -68,7 +67,7 @@ type LeaseInfo struct {
 // RenewBatch renews the first leases of ids, at least one, in one round trip. It returns their new TTLs in
 // seconds, with 0 for a lease that does not exist.
 func (lk *Keeper) RenewBatch(ctx context.Context, ids []int64) ([]int64, error) {
-	reply, err := lk.seq.CallIdempotent(ctx, peerapi.MethodRenew, encodeVarints(ids[:min(len(ids), maxRenewBatch)]))
+	reply, err := lk.seq.CallConfirmed(ctx, peerapi.MethodRenew, encodeVarints(ids[:min(len(ids), maxRenewBatch)]))
 	if errors.Is(err, lease.ErrNotFound) {
 		return []int64{0}, nil // v0.4.0 answers so for a single lease.
 	}
@@ -130,7 +129,7 @@ func (lk *Keeper) ServeRenew(ctx context.Context, payload []byte) ([]byte, error
 	// Confirm that we are still the sequencer. A newer one would not know of the renewals, and may have granted a lease
 	// that we have not found.
 	if len(resets) < len(ids) && (slices.Contains(ttls, 0) || !lk.replicas.Core.IsSoleVoter()) {
-		if _, err := lk.seq.LocalPoint(ctx, mvcc.OnlyCore); err != nil {
+		if err := lk.seq.Confirm(ctx, mvcc.OnlyCore); err != nil {
 			return nil, err
 		}
 	}
@@ -140,9 +139,18 @@ func (lk *Keeper) ServeRenew(ctx context.Context, payload []byte) ([]byte, error
 	return encodeVarints(ttls), nil
 }
 
-// TimeToLive describes a lease, or returns lease.ErrNotFound.
+// TimeToLive describes a lease, or returns lease.ErrNotFound. In both cases this member then has all records that were
+// acknowledged before the call.
 func (lk *Keeper) TimeToLive(ctx context.Context, id int64, keys bool) (LeaseInfo, error) {
-	reply, err := lk.seq.CallIdempotent(ctx, peerapi.MethodTimeToLive, binary.AppendVarint(nil, id))
+	var groups mvcc.GroupSet
+	if keys {
+		groups = lk.replicas.Groups
+	}
+	reply, err := lk.seq.CallLinearizable(ctx, peerapi.MethodTimeToLive, binary.AppendVarint(nil, id), groups)
+	if errors.Is(err, lease.ErrNotFound) && !lk.seq.IsLocal() {
+		// An error carries no read point, and the response must not show a revision at which the lease was still alive.
+		err = cmp.Or(lk.seq.CatchUp(ctx, 0), err)
+	}
 	if err != nil {
 		return LeaseInfo{}, err
 	}
@@ -153,11 +161,7 @@ func (lk *Keeper) TimeToLive(ctx context.Context, id int64, keys bool) (LeaseInf
 	if n <= 0 || k <= 0 {
 		return LeaseInfo{}, errBadLease
 	}
-	lk.seq.ObserveRevision(reply[n+k:])
 	if keys {
-		if _, err := lk.cfg.ReadIndex(ctx); err != nil {
-			return LeaseInfo{}, err
-		}
 		info.Keys, err = lk.claimLeaseKeys(ctx, id)
 	}
 	return info, err
@@ -197,14 +201,14 @@ func (lk *Keeper) ServeTimeToLive(ctx context.Context, payload []byte) ([]byte, 
 	if n <= 0 {
 		return nil, errBadLease
 	}
-	if _, err := lk.seq.LocalPoint(ctx, mvcc.OnlyCore); err != nil {
+	if err := lk.seq.Confirm(ctx, mvcc.OnlyCore); err != nil {
 		return nil, err
 	}
 	granted, remaining, err := lk.leases.TimeToLive(id)
 	if err != nil {
 		return nil, peerapi.ToNotSequencerError(err)
 	}
-	return lk.seq.AppendRevision(binary.AppendVarint(binary.AppendVarint(nil, granted), remaining)), nil
+	return binary.AppendVarint(binary.AppendVarint(nil, granted), remaining), nil
 }
 
 // Expire revokes expired leases, and checkpoints the remaining time of long-lived leases.

@@ -4,6 +4,7 @@
 // # Invariants
 //
 //  1. A call that may have taken effect is repeated only if it is idempotent.
+//  2. A member accepts a reply that its own term has confirmed only if it is still in that term ([Sequencer.Confirm]).
 //
 // All methods may be called concurrently.
 package link

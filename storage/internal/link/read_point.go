@@ -56,6 +56,15 @@ func (sl *Sequencer) Point(ctx context.Context, groups mvcc.GroupSet) (revline.P
 	}
 }
 
+// AwaitPoint is like Point, but retries if the sequencer changes.
+func (sl *Sequencer) AwaitPoint(ctx context.Context, groups mvcc.GroupSet) (p revline.Point, err error) {
+	err = sl.Retry(ctx, func(ctx context.Context) (err error) {
+		p, err = sl.Point(ctx, groups)
+		return err
+	})
+	return p, err
+}
+
 // askPoints asks the sequencer which revision the waiting reads must use. It sends one request per batch of reads,
 // until no read is waiting.
 func (sl *Sequencer) askPoints() {
@@ -156,15 +165,20 @@ func (sl *Sequencer) ServePointAsync(from uint64, payload []byte, answer func(re
 			answer(nil, err)
 			return
 		}
-		reply := binary.AppendUvarint(nil, uint64(p.Revision))
-		reply = binary.AppendUvarint(reply, uint64(p.Compacted))
-		for _, index := range p.Indexes {
-			reply = binary.AppendUvarint(reply, index)
-		}
-		// Make the read wait for the latest change to users and roles, so that the read is checked against current
-		// permissions.
-		answer(binary.AppendUvarint(reply, sl.records.Index()), nil)
+		answer(sl.encodePoint(p), nil)
 	})
+}
+
+// encodePoint encodes a read point for another member.
+func (sl *Sequencer) encodePoint(p revline.Point) []byte {
+	b := binary.AppendUvarint(nil, uint64(p.Revision))
+	b = binary.AppendUvarint(b, uint64(p.Compacted))
+	for _, index := range p.Indexes {
+		b = binary.AppendUvarint(b, index)
+	}
+	// Make the read wait for the latest change to users and roles, so that the read is checked against current
+	// permissions.
+	return binary.AppendUvarint(b, sl.records.Index())
 }
 
 func (sl *Sequencer) readPoint(f sequencer.Follower, groups mvcc.GroupSet, fn func(revline.Point, error)) {
@@ -179,8 +193,12 @@ func (sl *Sequencer) readPoint(f sequencer.Follower, groups mvcc.GroupSet, fn fu
 // LocalPoint returns the revision and log indexes that a linearizable read must wait for. It runs on the sequencer, and
 // confirms with a quorum that this member still has that role.
 func (sl *Sequencer) LocalPoint(ctx context.Context, groups mvcc.GroupSet) (revline.Point, error) {
+	return sl.localPointFor(ctx, sequencer.Follower{}, groups)
+}
+
+func (sl *Sequencer) localPointFor(ctx context.Context, f sequencer.Follower, groups mvcc.GroupSet) (revline.Point, error) {
 	done := make(chan pointAnswer, 1)
-	sl.readPoint(sequencer.Follower{}, groups, func(p revline.Point, err error) { done <- pointAnswer{p, err} })
+	sl.readPoint(f, groups, func(p revline.Point, err error) { done <- pointAnswer{p, err} })
 	select {
 	case a := <-done:
 		return a.point, a.err
@@ -188,19 +206,5 @@ func (sl *Sequencer) LocalPoint(ctx context.Context, groups mvcc.GroupSet) (revl
 		return revline.Point{}, ctx.Err()
 	case <-sl.env.StopCtx().Done():
 		return revline.Point{}, group.ErrStopped
-	}
-}
-
-// AppendRevision ends the sequencer's reply to a linearizable call with the current revision. The caller's response header
-// must not show a lower one, even if the response has nothing to do with keys.
-func (sl *Sequencer) AppendRevision(reply []byte) []byte {
-	return binary.AppendUvarint(reply, uint64(sl.replicas.Line.Current()))
-}
-
-// ObserveRevision raises this member's current revision to the one that [Sequencer.AppendRevision] has put at the end of a
-// reply. The previous release sends none.
-func (sl *Sequencer) ObserveRevision(end []byte) {
-	if revision, n := binary.Uvarint(end); n > 0 {
-		sl.replicas.Line.ObserveRevision(int64(revision))
 	}
 }

@@ -6,13 +6,18 @@ import (
 	"errors"
 
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// LatestRecords is like [records.Cache.Get], but includes every change acknowledged before the call. If this
-// member fails to catch up, the error comes with the version that it lacks.
+// LatestRecords is like [records.Cache.Get], but includes every change acknowledged before the call. Afterwards the
+// other tables are as recent.
 func (sl *Sequencer) LatestRecords(ctx context.Context, table string) (version int64, rows map[string][]byte, err error) {
-	if version, err = sl.AwaitRecords(ctx, table); err != nil {
-		return version, nil, err
+	_, p, err := sl.awaitTable(ctx, table)
+	if err == nil {
+		err = sl.catchUpWith(ctx, 0, p)
+	}
+	if err != nil {
+		return 0, nil, err
 	}
 	return sl.records.Get(table)
 }
@@ -20,23 +25,29 @@ func (sl *Sequencer) LatestRecords(ctx context.Context, table string) (version i
 // AwaitRecords waits until this member's copy of a table includes every change acknowledged before the call. It returns the
 // version that the sequencer has reported, even if this member fails to reach it.
 func (sl *Sequencer) AwaitRecords(ctx context.Context, table string) (version int64, err error) {
-	reply, err := sl.CallIdempotent(ctx, peerapi.MethodRecords, []byte(table))
+	version, p, err := sl.awaitTable(ctx, table)
+	sl.replicas.Line.ObserveRevision(p.Revision)
+	return version, err
+}
+
+// awaitTable implements AwaitRecords. It also returns the read point of [Sequencer.callForPoint].
+func (sl *Sequencer) awaitTable(ctx context.Context, table string) (version int64, p revline.Point, err error) {
+	reply, p, err := sl.callForPoint(ctx, peerapi.MethodRecords, []byte(table), 0)
 	if err != nil {
-		return 0, err
+		return 0, p, err
 	}
 	minVersion, n := binary.Uvarint(reply)
 	if n <= 0 {
-		return 0, errors.New("member: malformed reply from the leader: cannot decode a table version")
+		return 0, p, errors.New("member: malformed reply from the leader: cannot decode a table version")
 	}
-	sl.ObserveRevision(reply[n:])
-	return int64(minVersion), sl.records.Wait(ctx, table, int64(minVersion))
+	return int64(minVersion), p, sl.records.Wait(ctx, table, int64(minVersion))
 }
 
 // ServeTableVersion runs on the sequencer, and returns a table's current version.
 func (sl *Sequencer) ServeTableVersion(ctx context.Context, payload []byte) ([]byte, error) {
-	if _, err := sl.LocalPoint(ctx, 0); err != nil {
+	if err := sl.Confirm(ctx, 0); err != nil {
 		return nil, err
 	}
 	version, err := sl.records.Version(string(payload))
-	return sl.AppendRevision(binary.AppendUvarint(nil, uint64(version))), err
+	return binary.AppendUvarint(nil, uint64(version)), err
 }

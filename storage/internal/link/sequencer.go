@@ -102,16 +102,22 @@ func (sl *Sequencer) callOnce(ctx context.Context, method byte, payload []byte) 
 // CallIdempotent is like Sequencer.Call, but retries at the next sequencer if the current one is lost. The RPC must
 // be idempotent.
 func (sl *Sequencer) CallIdempotent(ctx context.Context, method byte, payload []byte) (reply []byte, err error) {
+	err = sl.retryIdempotent(ctx, func(ctx context.Context) error {
+		reply, err = sl.callOnce(ctx, method, payload)
+		return err
+	})
+	return reply, err
+}
+
+// retryIdempotent is like Retry, but also repeats fn if the sequencer was lost during the call.
+func (sl *Sequencer) retryIdempotent(ctx context.Context, fn func(context.Context) error) error {
 	ctx, cancel := sl.env.WithRequestTimeout(ctx)
 	defer cancel()
-	err = sl.Retry(ctx, func(ctx context.Context) error {
-		reply, err = sl.callOnce(ctx, method, payload)
-		return asRetryable(err)
-	})
+	err := sl.Retry(ctx, func(ctx context.Context) error { return asRetryable(fn(ctx)) })
 	if ctx.Err() != nil && errors.Is(err, context.DeadlineExceeded) {
 		err = sl.env.Cause(ctx)
 	}
-	return reply, err
+	return err
 }
 
 // asRetryable converts ErrLeaderChanged to an error that causes a retry. Use it only for idempotent RPCs, because the

@@ -98,7 +98,7 @@ func (rc *Reconfig) Request(ctx context.Context, change Change) ([]identity.Info
 
 // LinearizableMembers returns the cluster's members, including every change that was acknowledged before the call.
 func (rc *Reconfig) LinearizableMembers(ctx context.Context) ([]identity.Info, error) {
-	reply, err := rc.seq.CallIdempotent(ctx, peerapi.MethodLinearizableMembers, nil)
+	reply, err := rc.seq.CallConfirmed(ctx, peerapi.MethodLinearizableMembers, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -108,7 +108,7 @@ func (rc *Reconfig) LinearizableMembers(ctx context.Context) ([]identity.Info, e
 // ServeLinearizableMembers returns the encoded member list. It first confirms that this member is still the sequencer,
 // because any other member's list may lack acknowledged changes.
 func (rc *Reconfig) ServeLinearizableMembers(ctx context.Context) ([]byte, error) {
-	if _, err := rc.seq.LocalPoint(ctx, 0); err != nil {
+	if err := rc.seq.Confirm(ctx, 0); err != nil {
 		return nil, err
 	}
 	return rc.roster.encode()

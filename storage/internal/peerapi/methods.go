@@ -50,6 +50,9 @@ const (
 	// MethodDoLimited is like MethodDoChecked, but its payload begins with a limit on the answer's bytes. A write that would
 	// exceed the limit fails, and has no effect.
 	MethodDoLimited
+	// MethodConfirmed wraps a method for which a quorum must confirm the sequencer. It adds the caller's term to the request,
+	// and a read point to the reply.
+	MethodConfirmed
 )
 
 // IsForSequencer reports whether the given peer RPC must be sent to the sequencer. Keep the cases in sync with those in
@@ -57,7 +60,7 @@ const (
 func IsForSequencer(method byte) bool {
 	switch method {
 	case MethodDo, MethodDoChecked, MethodDoLimited, MethodWorkCounter, MethodPoint, MethodRenew, MethodTimeToLive,
-		MethodMembers, MethodRecords, MethodLinearizableMembers, MethodReplace:
+		MethodMembers, MethodRecords, MethodLinearizableMembers, MethodReplace, MethodConfirmed:
 		return true
 	}
 	return false
