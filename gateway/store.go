@@ -84,7 +84,8 @@ type Store interface {
 	Hash(ctx context.Context) (hash uint32, revision int64, err error)
 	// Members returns this member's view of the membership.
 	Members() []member.Info
-	// LinearizableMembers is like Members, but linearizable.
+	// LinearizableMembers is like Members, but linearizable. Like LinearizableRecords, LeaseTimeToLive and Leases, it returns
+	// only when Server.RecordsChanged has been called for all changes that were acknowledged before.
 	LinearizableMembers(ctx context.Context) ([]member.Info, error)
 	// These four methods change the membership, and return the resulting list of members.
 	MemberAdd(ctx context.Context, peerURLs []string, learner bool) (added member.Info, members []member.Info, err error)

@@ -116,10 +116,14 @@ func (s *Set) Members() []*pb.AlarmMember {
 	return out
 }
 
-// Change raises or disarms an alarm. It returns that alarm, unless there was none to disarm.
-func (a *Cache) Change(ctx context.Context, raise bool, al alarm.Alarm) ([]alarm.Alarm, error) {
+// Change raises or disarms an alarm. It returns that alarm, unless there was none to disarm. If check is not nil, it
+// may refuse the change after this member's records were brought up to date.
+func (a *Cache) Change(ctx context.Context, raise bool, al alarm.Alarm, check func() error) ([]alarm.Alarm, error) {
 	for {
 		version, rows, err := a.store.LinearizableRecords(ctx, alarm.Table)
+		if err == nil && check != nil {
+			err = check()
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -155,7 +159,7 @@ func (a *Cache) Raise(ctx context.Context, al alarm.Alarm) bool {
 	if slices.Contains(a.Current.Load().List, al) {
 		return true
 	}
-	_, err := a.Change(ctx, true, al)
+	_, err := a.Change(ctx, true, al, nil)
 	if err != nil {
 		a.log.Warn("cannot raise an alarm", slog.String("alarm", al.Row()), slog.Any("error", err))
 	}

@@ -135,6 +135,12 @@ func (s *Base) CheckPermission(ctx context.Context, may users.Rule) error {
 	return rpcerr.ToGRPC(err)
 }
 
+// CheckSerializable calls [users.Authority.CheckSerializable], and translates its error.
+func (s *Base) CheckSerializable(ctx context.Context, may users.Rule) (users.Caller, error) {
+	by, err := s.Users.CheckSerializable(ctx, may)
+	return by, rpcerr.ToGRPC(err)
+}
+
 // CheckAdmin fails unless the caller is an administrator. Unlike CheckPermission, it also asks the cluster if this member
 // knows no users, so use it for rare requests that change something. It needs no quorum.
 func (s *Base) CheckAdmin(ctx context.Context) error {

@@ -235,6 +235,20 @@ func (a *Authority) CheckRecent(ctx context.Context, may Rule) (Caller, error) {
 	if err != nil {
 		return Caller{}, err
 	}
+	return a.checkWith(ctx, st, may)
+}
+
+// CheckSerializable permits the caller by this member's users and roles, which may be stale. It asks the cluster only to
+// confirm a refusal, as CheckRecent does. Use it for a request that shows no stored data, or before [Caller.CheckAgain].
+func (a *Authority) CheckSerializable(ctx context.Context, may Rule) (Caller, error) {
+	if by, err := a.checkWith(ctx, a.Current(), may); err == nil {
+		return by, nil
+	}
+	return a.CheckRecent(ctx, may)
+}
+
+// checkWith identifies and checks the caller with the given users and roles.
+func (a *Authority) checkWith(ctx context.Context, st *auth.State, may Rule) (Caller, error) {
 	by, err := a.identify(ctx, st)
 	if err != nil {
 		return by, err

@@ -99,6 +99,18 @@ func (c Caller) Recheck(may Rule) error {
 	return may(now)
 }
 
+// CheckAgain checks the caller against this member's current users and roles. Unlike Recheck, it treats the request as new.
+//
+// A linearizable call of the store brings the users and roles up to date. After such a call CheckAgain is as strict as
+// [Authority.CheckLatest], and needs no round trip.
+func (c Caller) CheckAgain(may Rule) error {
+	if !c.IsOutdated() {
+		return may(c)
+	}
+	_, err := c.authority.checkWith(c.callCtx, c.authority.Current(), may)
+	return err
+}
+
 // IsOutdated reports whether the users or roles may have changed on this member since the caller was identified.
 func (c Caller) IsOutdated() bool {
 	return c.authority != nil && mayBeNewer(c.authority.Current(), c.State)

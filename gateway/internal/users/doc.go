@@ -21,8 +21,9 @@
 //  1. Once the revocation of a permission is acknowledged, it applies to all later writes and linearizable reads of
 //     keys. This holds on every member, even on a lagging member that still believes that authentication is off. Long
 //     requests (watches, snapshots, backups, history and search) check the permission again before they send data
-//     ([Caller.Recheck]). Other requests first catch up with the cluster, if it can be reached ([Authority.Check]). Only
-//     serializable reads, watches and lease renewals go by what the member has applied.
+//     ([Caller.Recheck]). Other requests first catch up with the cluster, if it can be reached ([Authority.Check]), or
+//     check again after their own linearizable call ([Caller.CheckAgain]). Only serializable reads, watches and lease
+//     renewals go by what the member has applied. Status and a serializable MemberList are such reads.
 //  2. A revocation need not stop a write that has already passed its check.
 //  3. If the auth table is unreadable, all permissions are denied, and running requests fail at their next
 //     [Caller.Recheck]. Requests that need a login but no permission, such as Status and MemberList, keep working.

@@ -33,15 +33,21 @@ type Server struct {
 
 // MemberList lists the members. It is linearizable if the client asks for that.
 func (s *Server) MemberList(ctx context.Context, r *pb.MemberListRequest) (*pb.MemberListResponse, error) {
-	members := s.Store.Members()
-	if r.Linearizable {
-		var err error
-		if members, err = s.Store.LinearizableMembers(ctx); err != nil {
-			return nil, rpcerr.ToGRPC(err)
-		}
-	}
-	if err := s.CheckPermission(ctx, users.Authenticated); err != nil {
+	by, err := s.CheckSerializable(ctx, users.Authenticated)
+	if err != nil {
 		return nil, err
+	}
+	var members []member.Info
+	if r.Linearizable {
+		members, err = s.Store.LinearizableMembers(ctx)
+	} else {
+		members = s.Store.Members()
+	}
+	if err == nil {
+		err = by.CheckAgain(users.Authenticated)
+	}
+	if err != nil {
+		return nil, rpcerr.ToGRPC(err)
 	}
 	return &pb.MemberListResponse{Header: s.memberHeader(), Members: membersOf(members)}, nil
 }

@@ -1,6 +1,7 @@
 package kvsvc
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math/rand/v2"
@@ -16,6 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/users"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/lease"
+	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // maxLeaseIDTries limits how many random IDs LeaseGrant tries. There are 2^63 IDs, so even one collision is unlikely.
@@ -110,15 +112,17 @@ func (s *LeaseServer) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest)
 
 // LeaseTimeToLive returns the remaining time of a lease, or -1 if the lease does not exist.
 func (s *LeaseServer) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveResponse, error) {
-	if err := s.CheckPermission(ctx, users.Authenticated); err != nil {
+	by, err := s.CheckSerializable(ctx, users.Authenticated)
+	if err != nil {
 		return nil, err
 	}
 	info, err := s.store.LeaseTimeToLive(ctx, r.ID, r.Keys)
-	if err == nil && r.Keys {
-		err = s.CheckPermission(ctx, func(by users.Caller) error { return by.CheckLeaseKeys(info.Keys) })
-	}
 	if errors.Is(err, lease.ErrNotFound) {
-		return &pb.LeaseTimeToLiveResponse{Header: s.Header(0), ID: r.ID, TTL: -1}, nil
+		info = member.LeaseInfo{TTL: -1}
+		err = nil
+	}
+	if err == nil {
+		err = by.CheckAgain(func(by users.Caller) error { return cmp.Or(users.Authenticated(by), by.CheckLeaseKeys(info.Keys)) })
 	}
 	if err != nil {
 		return nil, rpcerr.ToGRPC(err)
@@ -134,12 +138,13 @@ func (s *LeaseServer) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLive
 
 // LeaseLeases lists the leases.
 func (s *LeaseServer) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (*pb.LeaseLeasesResponse, error) {
-	if err := s.CheckPermission(ctx, users.Authenticated); err != nil {
+	by, err := s.CheckSerializable(ctx, users.Authenticated)
+	if err != nil {
 		return nil, err
 	}
 	ids, err := s.claimLeases(ctx)
 	if err == nil {
-		err = s.CheckPermission(ctx, func(by users.Caller) error { return s.Users.CheckLeaseList(by, ids) })
+		err = by.CheckAgain(func(by users.Caller) error { return cmp.Or(users.Authenticated(by), s.Users.CheckLeaseList(by, ids)) })
 	}
 	if err != nil {
 		return nil, rpcerr.ToGRPC(err)

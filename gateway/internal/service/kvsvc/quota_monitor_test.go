@@ -75,7 +75,7 @@ func TestQuotaCountsWritesThroughOtherMembers(t *testing.T) {
 	require.Empty(t, alarmsAt(2000), "another compaction came meanwhile")
 	store.onCompactWait = nil
 	require.Equal(t, []alarm.Alarm{want}, alarmsAt(2000), "a failed check is repeated")
-	_, err = s.Alarms.Change(t.Context(), false, want)
+	_, err = s.Alarms.Change(t.Context(), false, want, nil)
 	require.NoError(t, err)
 	require.Empty(t, alarmsAt(2000), "nothing was written after the alarm was disarmed")
 }

@@ -54,9 +54,9 @@ type Server struct {
 	defragLogOnce sync.Once
 }
 
-// Status returns the state of this member.
+// Status returns the state of this member. It waits for no other member.
 func (s *Server) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {
-	if err := s.CheckPermission(ctx, users.Authenticated); err != nil {
+	if _, err := s.CheckSerializable(ctx, users.Authenticated); err != nil {
 		return nil, err
 	}
 	st := s.Store.Status()
@@ -200,14 +200,22 @@ func (s *Server) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmRespon
 	if r.Action == pb.AlarmRequest_GET {
 		may = users.Authenticated
 	}
-	if _, err := s.Users.CheckRecent(ctx, may); err != nil {
-		return nil, rpcerr.ToGRPC(err)
+	by, err := s.CheckSerializable(ctx, may)
+	if err != nil {
+		return nil, err
+	}
+	checkAgain := func() error { return by.CheckAgain(may) }
+	catchUp := func() error {
+		if _, _, err := s.Store.LinearizableRecords(ctx, alarm.Table); err != nil {
+			return err
+		}
+		return checkAgain()
 	}
 	resp := &pb.AlarmResponse{}
 	al := alarm.Alarm{Kind: alarm.Kind(r.Alarm), Member: r.MemberID}
 	switch r.Action {
 	case pb.AlarmRequest_GET:
-		if _, _, err := s.Store.LinearizableRecords(ctx, alarm.Table); err != nil {
+		if err := catchUp(); err != nil {
 			return nil, rpcerr.ToGRPC(err)
 		}
 		s.Alarms.Load() // The callback that refreshes the cache might not have run yet.
@@ -223,14 +231,14 @@ func (s *Server) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmRespon
 		raise := r.Action == pb.AlarmRequest_ACTIVATE
 		if r.Alarm == pb.AlarmType_NONE {
 			// Nothing changes, but the header must be as recent as that of a change.
-			if _, _, err := s.Store.LinearizableRecords(ctx, alarm.Table); err != nil {
+			if err := catchUp(); err != nil {
 				return nil, rpcerr.ToGRPC(err)
 			}
 			break
 		}
 		bounded, cancel := context.WithTimeout(ctx, s.RequestTimeout)
 		defer cancel()
-		changed, err := s.Alarms.Change(bounded, raise, al)
+		changed, err := s.Alarms.Change(bounded, raise, al, checkAgain)
 		if err != nil {
 			return nil, rpcerr.ToGRPC(rpcerr.TranslateTimeout(ctx, err))
 		}
