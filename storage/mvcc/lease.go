@@ -1,12 +1,12 @@
 package mvcc
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
@@ -125,6 +125,9 @@ func (s *Store) AttachedKeys(ctx context.Context, id int64, limit int) ([][]byte
 	return keys, err
 }
 
+// maxKeyBlockBytes limits the memory that the keys of EachAttachedKey share, and so what one kept key holds on to.
+const maxKeyBlockBytes = 16 << 10
+
 // EachAttachedKey calls fn for each key that is attached to a lease, in order, until fn fails. fn may keep the key.
 func (s *Store) EachAttachedKey(ctx context.Context, id int64, fn func(key []byte) error) error {
 	lower, upper := s.group.attachBounds(id)
@@ -133,6 +136,7 @@ func (s *Store) EachAttachedKey(ctx context.Context, id int64, fn func(key []byt
 		return fmt.Errorf("mvcc: %w", err)
 	}
 	steps := 0
+	var block []byte // The copies of the keys share blocks of growing size.
 	return eachRow(it, func(key, _ []byte) error {
 		if steps++; steps%stepsPerCheck == 0 {
 			if err := ctx.Err(); err != nil {
@@ -140,7 +144,11 @@ func (s *Store) EachAttachedKey(ctx context.Context, id int64, fn func(key []byt
 			}
 		}
 		_, key = splitAttachKey(key)
-		key = bytes.Clone(key)
+		if len(key) > cap(block)-len(block) {
+			block = make([]byte, 0, max(len(key), min(2*cap(block), maxKeyBlockBytes)))
+		}
+		block = append(block, key...)
+		key = slices.Clip(block[len(block)-len(key):])
 		if pending.mayDetach(id, key) {
 			if h, ok, err := s.Head(key); err != nil || !ok || h.Lease != id {
 				return err

@@ -181,6 +181,9 @@ func (lk *Keeper) claimLeaseKeys(ctx context.Context, id int64) ([][]byte, error
 	var keys [][]byte
 	var usedBytes, claimedBytes int
 	err := lk.replicas.Space.EachAttachedKey(lk.env.UntilStop(ctx), id, func(key []byte) error {
+		if len(keys) == cap(keys) {
+			keys = slices.Grow(keys, len(keys)) // append would copy a long list about five times.
+		}
 		keys = append(keys, key)
 		if usedBytes += keyOverhead + len(key); usedBytes <= claimedBytes {
 			return nil
