@@ -164,13 +164,17 @@ func (b *Budget) grantLocked() {
 		return
 	}
 	for k := range b.waiting {
-		b.grantKindLocked(kind(k))
+		// It takes a second to learn that a stream is slow. A prompt reader must not wait that long for each of a crowd.
+		if b.grantKindLocked(kind(k), false) {
+			b.grantKindLocked(kind(k), true)
+		}
 	}
 	b.grantUploadsLocked()
 	b.mayGrant = false
 }
 
-func (b *Budget) grantKindLocked(k kind) {
+// grantKindLocked serves the claims of one kind. It reports whether it has skipped one that yields to others.
+func (b *Budget) grantKindLocked(k kind, servesAll bool) (hasSkipped bool) {
 	// These are the least sizes that have been too much. They make a crowd of similar claims cheap to skip.
 	failedWatchBytes := math.MaxInt
 	failedOtherBytes := math.MaxInt
@@ -183,6 +187,9 @@ func (b *Budget) grantKindLocked(k kind) {
 			failedBytes = &failedWatchBytes
 		}
 		switch {
+		case !servesAll && c.yieldsLocked():
+			hasSkipped = true
+			continue
 		case b.isLightLocked(c, k, w.bytes):
 		case w.bytes*c.copies >= *failedBytes:
 			continue
@@ -197,4 +204,5 @@ func (b *Budget) grantKindLocked(k kind) {
 		c.reservedBytes = w.bytes
 		close(w.granted)
 	}
+	return hasSkipped
 }

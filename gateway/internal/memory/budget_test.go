@@ -156,3 +156,56 @@ func TestAnswerDoesNotWaitForItsRequest(t *testing.T) {
 	request.Release()
 	require.ErrorIs(t, other.Need(1<<20), ErrShort, "the overdraft ends with the request")
 }
+
+// The watches of one connection do not keep that of another waiting for their whole crowd.
+func TestWatchesTakeTurnsByConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := NewBudget(64 * mib)
+		var holder Claim
+		holder.Open(b, 1, 64*mib)
+		holder.Force(64 * mib)
+		var crowd, other Client
+		granted := make(chan *Client, 6)
+		for _, client := range []*Client{&crowd, &crowd, &crowd, &crowd, &crowd, &other} {
+			c := new(Claim)
+			c.OpenWatch(b, client, 1, mib)
+			go func() {
+				if c.Wait(t.Context(), mib) == nil {
+					granted <- client
+				}
+			}()
+			synctest.Wait()
+		}
+		holder.Resize(54 * mib) // Watches leave 8 MiB free.
+		synctest.Wait()
+		require.Len(t, granted, 2)
+		require.Equal(t, mib, other.smallBytes)
+	})
+}
+
+// Once one stream has shown a connection to be slow, its other streams let those of other connections pass.
+func TestWatchesOfSlowClientsComeLast(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := NewBudget(8 * mib)
+		var slowClient, promptClient Client
+		var holder, slow, prompt Claim
+		holder.OpenWatch(b, &slowClient, 1, 8*mib)
+		slow.OpenWatch(b, &slowClient, 1, 8*mib)
+		prompt.OpenWatch(b, &promptClient, 1, 8*mib)
+		require.NoError(t, holder.Need(5*mib))
+		granted := make(chan *Claim, 2)
+		for _, c := range []*Claim{&slow, &prompt} {
+			go func() {
+				if c.Wait(t.Context(), 5*mib) == nil {
+					granted <- c
+				}
+			}()
+			synctest.Wait()
+		}
+		require.True(t, holder.Lag(maxLag))
+		holder.Close()
+		require.Same(t, &prompt, <-granted)
+		prompt.Close()
+		require.Same(t, &slow, <-granted)
+	})
+}

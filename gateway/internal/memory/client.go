@@ -37,6 +37,12 @@ func (c *Claim) fitsClientLocked(bytes int) bool {
 
 func (c *Claim) isSlow() bool { return time.Duration(c.lag.Load()) > slowLag }
 
+// yieldsLocked reports whether c lets the claims of other connections go first. It does so if it is for watches, and its
+// connection holds a small claim already, or has last shown a slow reader.
+func (c *Claim) yieldsLocked() bool {
+	return c.isWatch && c.client != nil && (c.client.smallBytes > 0 || time.Duration(c.client.watchLag.Load()) > slowLag)
+}
+
 func (c *Claim) addLag(d time.Duration) {
 	before := c.lag.Load()
 	lag := min(max(before+int64(d), 0), int64(maxLag))
