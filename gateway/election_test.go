@@ -24,6 +24,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/electionpb"
 	"github.com/pebbledash/pebbledash/gateway/lockpb"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/group"
 )
 
 type observerStream = grpc.ServerStreamingClient[electionpb.LeaderResponse]
@@ -143,6 +144,68 @@ func TestObserversThatDoNotRead(t *testing.T) {
 			require.Equal(t, codes.Internal, status.Code(err), "the unread message was not dropped: %v", err)
 		})
 	}
+}
+
+// Observers that do not read share one copy of a value, so an observer that reads need not wait for their end.
+func TestPromptObserverPassesThoseThatDoNotRead(t *testing.T) {
+	const numStalled = 40
+	value := make([]byte, 500<<10)
+	w := serveWatch(t, Config{RequestMemoryBytes: 16 << 20})
+	w.server.stalls.EvictAfter = time.Hour
+	w.setLeader(nil)
+	conn := dialStaticWindow(t, w.addr)
+	var stalled []observerStream
+	for range numStalled {
+		stalled = append(stalled, observe(testContext(t), t, conn, "e"))
+	}
+	prompt := observe(testContext(t), t, conn, "e")
+	w.awaitWatches(numStalled + 1)
+	values := [][]byte{value, []byte("short"), value[1:], value[2:]}
+	for _, v := range values {
+		w.store.put(v, "e/1")
+	}
+	// Nobody is ended, and nobody misses a value.
+	for _, stream := range append([]observerStream{prompt}, stalled...) {
+		for _, want := range append([][]byte{nil}, values...) {
+			resp, err := stream.Recv()
+			require.NoError(t, err)
+			require.Len(t, resp.Kv.Value, len(want))
+			require.NotZero(t, resp.Header.Revision)
+		}
+	}
+	awaitNoClaims(t, w.server)
+}
+
+// A Lock whose watch begins before a compaction looks at the queue again.
+func TestLockOutlastsCompaction(t *testing.T) {
+	w := serveWatch(t, Config{})
+	w.setLeader(nil)
+	w.store.revision.Store(10)
+	w.store.compacted.Store(10)
+	w.store.read = func(context.Context, evaluate.Op, bool) (evaluate.Result, error) {
+		own := evaluate.Result{KVs: []*mvccpb.KeyValue{{Key: []byte("e/2")}}}
+		return evaluate.Result{Revision: 10, Succeeded: true, Responses: []evaluate.Result{{}, own}}, nil
+	}
+	_, err := lockpb.NewLockClient(dial(t, w.addr)).Lock(testContext(t), &lockpb.LockRequest{Name: []byte("e"), Lease: 2})
+	require.NoError(t, err)
+}
+
+// A candidate that is told of a failure must not become the leader later.
+func TestFailedCampaignWithdraws(t *testing.T) {
+	w := serveWatch(t, Config{})
+	w.setLeader(nil)
+	join := w.store.do
+	var numWrites atomic.Int64
+	w.store.do = func(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
+		numWrites.Add(1)
+		return join(ctx, op)
+	}
+	w.store.read = func(context.Context, evaluate.Op, bool) (evaluate.Result, error) {
+		return evaluate.Result{}, group.ErrTimeout
+	}
+	_, err := electionpb.NewElectionClient(dial(t, w.addr)).Campaign(testContext(t), &electionpb.CampaignRequest{Name: []byte("e"), Lease: 2})
+	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
+	require.EqualValues(t, 2, numWrites.Load())
 }
 
 func TestTooManyObserversAreRefused(t *testing.T) {

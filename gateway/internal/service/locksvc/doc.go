@@ -10,6 +10,7 @@
 //  2. A call that waits is one watch on its own goroutine. So the Watch service counts its memory, and ends it if there
 //     are too many, if its client does not read, or if a right ends.
 //  3. A call that waits holds no value but that of its own request, which its claim counts.
+//  4. An observer that does not read holds no copy of its own of a long value, unless it uses compression or JSON (values.go).
 //
 // All methods may be called concurrently.
 package locksvc

@@ -23,6 +23,8 @@ type ElectionServer struct {
 	Memory *memory.Budget
 	// Stalls ends the observers whose clients have stopped reading.
 	Stalls *stall.Monitor
+
+	values values
 }
 
 // These errors have etcd's texts.
@@ -32,7 +34,7 @@ var (
 	errNoLeader    = errors.New("election: no leader")
 )
 
-// Campaign waits until the caller is the leader. Cancelling the call during this wait withdraws the caller from the
+// Campaign waits until the caller is the leader. A call that fails while it waits withdraws the caller from the
 // election.
 func (s *ElectionServer) Campaign(ctx context.Context, r *electionpb.CampaignRequest) (_ *electionpb.CampaignResponse, err error) {
 	c := s.Client
@@ -50,9 +52,7 @@ func (s *ElectionServer) Campaign(ctx context.Context, r *electionpb.CampaignReq
 	if _, _, err = c.awaitTurn(ctx, q, resp.Leader.Key, resp.Leader.Rev); err == nil {
 		return resp, nil
 	}
-	if ctx.Err() != nil || c.lifetime.Err() != nil {
-		_, _ = s.resign(context.WithoutCancel(ctx), resp.Leader) // If this fails too, the key ends with its lease.
-	}
+	_, _ = s.resign(context.WithoutCancel(ctx), resp.Leader) // If this fails too, the key ends with its lease.
 	return nil, err
 }
 
@@ -70,7 +70,7 @@ func (s *ElectionServer) enter(ctx context.Context, q queue, r *electionpb.Campa
 	leader := &electionpb.LeaderKey{Name: r.Name, Key: key, Rev: created, Lease: lease}
 	if !joined.Succeeded && !bytes.Equal(kvsOf(joined, 0)[0].Value, r.Value) {
 		if _, err := s.proclaim(ctx, leader, r.Value); err != nil {
-			_, _ = s.resign(ctx, leader) // If this fails too, the key ends with its lease.
+			_, _ = s.resign(context.WithoutCancel(ctx), leader) // If this fails too, the key ends with its lease.
 			return nil, err
 		}
 	}

@@ -95,10 +95,14 @@ func (c *Client) join(ctx context.Context, key []byte, ifNew, ifOld []*pb.Reques
 	return resp, kvsOf(resp, 0)[0].CreateRevision, nil
 }
 
-// awaitDeletion waits until key is deleted. REQUIRES: key exists at the given revision.
+// awaitDeletion waits until key is deleted, or may have been. REQUIRES: key exists at the given revision.
 func (c *Client) awaitDeletion(ctx context.Context, key []byte, revision int64) error {
 	r := &pb.WatchCreateRequest{Key: key, StartRevision: revision + 1, Filters: []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NOPUT}}
-	return c.watch(ctx, r, func(*pb.ResponseHeader, *mvccpb.Event) error { return errWatchDone })
+	err := c.watch(ctx, r, func(*pb.ResponseHeader, *mvccpb.Event) error { return errWatchDone })
+	if errors.Is(err, rpctypes.ErrCompacted) {
+		return nil // A watch that is made anew after a long wait begins in the past. The next read shows what it has missed.
+	}
+	return err
 }
 
 // awaitTurn waits until q has no key from before the given revision. It returns the header of the read that has shown
