@@ -1,6 +1,7 @@
 package loopback
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"sync/atomic"
@@ -177,8 +178,9 @@ func (c Conn) NewStream(ctx context.Context, _ *grpc.StreamDesc, name string, _ 
 	server.deliver = client.deliver
 	go func() {
 		defer close(client.ended)
-		if err := server.run(); err != nil {
-			client.err = toStatus(ctx, err)
+		// A handler may take its caller's cancellation for a regular end.
+		if err := server.run(); err != nil || ctx.Err() != nil {
+			client.err = toStatus(ctx, cmp.Or(err, ctx.Err()))
 		}
 	}()
 	return client, nil

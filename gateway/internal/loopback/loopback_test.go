@@ -53,6 +53,21 @@ func newLoopback(s *fakeServer) *Loopback {
 	return l
 }
 
+func TestCancelledStreamHasNoRegularEnd(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	l := newLoopback(&fakeServer{onWatch: func(pb.Watch_WatchServer) error {
+		cancel()
+		return nil
+	}})
+	stream, err := l.Untrusted().NewStream(ctx, nil, pb.Watch_Watch_FullMethodName)
+	require.NoError(t, err)
+	<-stream.(*clientStream).ended
+	// Both the end and the cancellation are ready, and a select picks one at random.
+	for range 64 {
+		require.Equal(t, codes.Canceled, status.Code(stream.RecvMsg(new(pb.WatchResponse))))
+	}
+}
+
 func TestOnlyTrustedCallsHaveTheCallersIdentity(t *testing.T) {
 	type privateKey struct{}
 	var seen string
