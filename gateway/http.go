@@ -50,6 +50,8 @@ func (s *Server) initHTTP() {
 		s.clientPages.Handle(jsonapi.Path, s.claims.ClaimJSON(jsonapi.New(s.lifetime, jsonapi.Config{
 			Conn: call.JSONConn{ClientConnInterface: s.loopback.Untrusted()}, MaxMessageBytes: cfg.MaxRequestBytes + recvOverhead,
 			AllowsOrigin: s.access.AllowsOrigin, Logger: s.Log, IsMemoryWanted: s.isMemoryWanted,
+			MaxTotalTxnOps: s.codec.MaxTotalTxnOps, IsUploadWanted: s.isUploadWanted,
+			NewClaim: func(r *http.Request) jsonapi.Claim { return s.claims.NewJSONBody(r) },
 		})))
 	}
 	s.http = pages.NewServer(http.HandlerFunc(s.serveHTTP))
@@ -73,6 +75,11 @@ func (s *Server) initHTTP() {
 // isMemoryWanted implements jsonapi.Config.IsMemoryWanted.
 func (s *Server) isMemoryWanted(blocked time.Duration) bool {
 	return s.memory.Pressure() == memory.PressureCritical || (blocked >= s.stalls.EvictAfter && s.memory.HasWaiters())
+}
+
+// isUploadWanted implements jsonapi.Config.IsUploadWanted.
+func (s *Server) isUploadWanted(blocked time.Duration) bool {
+	return blocked >= s.stalls.EvictAfter && (s.memory.HasWaitingUploads() || s.memory.IsContended())
 }
 
 // Ops returns the HTTP mux for --listen-metrics-urls. Pages may be added to it until ServeOps is called.

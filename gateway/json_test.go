@@ -112,7 +112,7 @@ func TestJSONMessageSizeLimit(t *testing.T) {
 		require.Contains(t, string(answer), "created")
 	}
 	// The server may close the connection before the write ends.
-	if conn.WriteMessage(websocket.TextMessage, []byte(create+strings.Repeat(" ", limit))) == nil {
+	if conn.WriteMessage(websocket.TextMessage, []byte(strings.Replace(create, " ", strings.Repeat(" ", limit), 1))) == nil {
 		_, answer, err := conn.ReadMessage()
 		require.Error(t, err, "%s", answer)
 	}

@@ -103,7 +103,7 @@ func New(cfg Config, store Store) *Server {
 	s.memory = memory.NewBudget(int(cfg.RequestMemoryBytes))
 	s.refusals = call.NewRefusalLog(cfg.Logger, cfg.Clock)
 	maxSmallBytes := max(cfg.MaxRequestBytes, defaultMaxRequestBytes) + recvOverhead
-	s.claims = call.NewClaims(s.memory, cfg.Planes, cfg.MaxRequestBytes, maxSmallBytes, s.refusals)
+	s.claims = call.NewClaims(s.memory, cfg.Planes, maxSmallBytes, s.refusals)
 	store.LimitMemory(func(ctx context.Context) member.MemoryClaim { return s.claims.New(ctx, service.ForwardedCopies) })
 	self := store.Status()
 	s.Base = service.Base{
@@ -205,6 +205,7 @@ func (s *Server) newGRPCServer() *transport.Server {
 		Stream:            s.interceptor.Stream,
 		Memory:            s.memory,
 		FlowOf:            func(method string, start []byte) uint64 { return s.claims.FlowOf(grpccodec.PeekKey(method, start)) },
+		DecodedBytes:      func(method string, m []byte) int { return len(m) + s.codec.NumOps(method, m)*call.OpBytes },
 		ErrNoMemory:       rpctypes.ErrGRPCRequestTooManyRequests,
 		Stalled:           s.stalls.Count,
 		HTTP:              plainHTTP,

@@ -60,8 +60,8 @@ func (c *Claim) Init(ctx context.Context, cs *Claims, copies int) {
 const (
 	// callBytes estimates the memory of a write beside its encoded size. It includes a few operations.
 	callBytes = 2 << 10
-	// opBytes estimates the memory of a transaction's operation, decoded and translated, beside its encoded size.
-	opBytes = 512
+	// OpBytes estimates the memory of a transaction's operation, decoded and translated, beside its encoded size.
+	OpBytes = 512
 )
 
 // CountRequest counts a request of the given first key and size, and reports whether there is memory for it. It stays
@@ -81,7 +81,7 @@ func (c *Claim) Begin(req any, bytes int) bool {
 	key := grpccodec.FirstKey(req)
 	switch r := req.(type) {
 	case *pb.TxnRequest:
-		bytes += max(request.NumOps(r)*opBytes-callBytes, 0)
+		bytes += max(request.NumOps(r)*OpBytes-callBytes, 0)
 	case *pb.PutRequest, *pb.DeleteRangeRequest:
 	default:
 		if bytes <= callBytes {

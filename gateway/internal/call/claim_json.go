@@ -2,21 +2,15 @@ package call
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
 	"hash/maphash"
-	"io"
 	"net"
 	"net/http"
 	"sync"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
-	"github.com/pebbledash/pebbledash/gateway/serving/jsonapi"
 )
 
 // The JSON API is a gRPC client of this server. A call's claim ends when that client has the answer, but the answer stays
@@ -27,72 +21,87 @@ const textCopies = 4
 
 type jsonClaimKey struct{}
 
-// ClaimJSON counts the memory of the requests that next serves.
+// ClaimJSON counts the memory of the answers that next serves.
 func (cs *Claims) ClaimJSON(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var answer memory.Claim
 		answer.Open(cs.budget, textCopies, 0)
 		defer answer.Close()
-		r = r.WithContext(context.WithValue(r.Context(), jsonClaimKey{}, &answer))
-		if !jsonapi.StreamsRequests(r) {
-			body := &claimedBody{ReadCloser: r.Body, budget: cs.budget, flow: cs.senderOf(r)}
-			if bytes := int(min(r.ContentLength, int64(cs.maxRequestBytes))); bytes > callBytes && !cs.budget.HasUploadRoom(body.flow, textCopies*bytes) {
-				writeTooManyRequests(w, cs.Refuse())
-				return
-			}
-			defer body.release()
-			r.Body = body
-		}
-		next.ServeHTTP(w, r)
+		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), jsonClaimKey{}, &answer)))
 	})
 }
 
-// senderOf returns the flow of a request's body. A crowd has a connection for each request, so long bodies count for their
-// host.
-func (cs *Claims) senderOf(r *http.Request) uint64 {
+// A JSONBody is the memory of the message that an HTTP request is sending, or has sent last. It implements jsonapi.Claim.
+type JSONBody struct {
+	claims *Claims
+	// sender is the client's host, because a crowd has a connection for each request.
+	sender uint64
+
+	// flow is the resource that the message seems to be for. Only Await uses it.
+	flow uint64
+
+	// mu guards the fields below. The budget's lock is taken under it.
+	mu sync.Mutex
+	// upload is nil unless a message is arriving.
+	upload  *memory.Upload
+	request memory.Request
+}
+
+// NewJSONBody returns an empty claim for the messages of r.
+func (cs *Claims) NewJSONBody(r *http.Request) *JSONBody {
 	sender := r.RemoteAddr
-	if host, _, err := net.SplitHostPort(sender); err == nil && (r.ContentLength < 0 || r.ContentLength > memory.FreeBytes/textCopies) {
+	if host, _, err := net.SplitHostPort(sender); err == nil {
 		sender = host
 	}
-	return maphash.String(cs.flowSeed, sender)
+	return &JSONBody{claims: cs, sender: maphash.String(cs.flowSeed, sender)}
 }
 
-// writeTooManyRequests answers as the JSON API does if a call fails with err.
-func writeTooManyRequests(w http.ResponseWriter, err error) {
-	st := status.Convert(err)
-	w.Header().Set("Content-Type", "application/json")
-	w.WriteHeader(http.StatusTooManyRequests)
-	_ = json.NewEncoder(w).Encode(map[string]any{"code": int(st.Code()), "message": st.Message()}) // The client may have left.
-}
-
-// claimedBody is a request body that fails if there is no memory for it.
-type claimedBody struct {
-	io.ReadCloser
-	budget *memory.Budget
-	flow   uint64
-
-	mu         sync.Mutex // guards the fields below. The budget's lock is taken under it
-	request    memory.Request
-	bytes      int
-	isReleased bool
-}
-
-func (b *claimedBody) Read(p []byte) (int, error) {
-	n, err := b.ReadCloser.Read(p)
+// Await implements jsonapi.Claim.
+func (b *JSONBody) Await(ctx context.Context, key []byte, bytes, headBytes int) error {
+	cs := b.claims
 	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.bytes += n
-	if b.bytes > callBytes && !b.isReleased && !b.request.TakeUpload(b.budget, b.flow, textCopies*b.bytes) {
-		return 0, errors.New(rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests))
+	upload := b.upload
+	b.upload = nil
+	b.mu.Unlock()
+	if upload == nil {
+		upload = new(memory.Upload)
+		b.flow = cs.FlowOf(key)
 	}
-	return n, err
-}
-
-// release gives the memory back. A goroutine of the handler may still read afterwards.
-func (b *claimedBody) release() {
+	bounded, cancel := context.WithTimeout(ctx, maxTurnWait)
+	defer cancel()
+	// The size is an upper bound, and must not exclude a message that fits.
+	err := upload.Await(bounded, cs.budget, b.sender, b.flow, min(bytes, cs.budget.TotalBytes()/2), headBytes)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.isReleased = true
+	switch {
+	case ctx.Err() != nil:
+		upload.Release() // The last call of b.Release may have passed.
+		return ctx.Err()
+	case err != nil:
+		return cs.Refuse()
+	}
+	b.upload = upload
+	return nil
+}
+
+// Keep implements jsonapi.Claim.
+func (b *JSONBody) Keep(bytes int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.upload != nil {
+		b.upload.CompleteWith(&b.request, bytes)
+		b.upload = nil
+	}
+}
+
+// Release implements jsonapi.Claim.
+func (b *JSONBody) Release() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.upload != nil {
+		b.upload.Release()
+		b.upload = nil
+	}
 	b.request.Release()
 }
 

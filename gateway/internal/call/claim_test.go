@@ -20,5 +20,5 @@ func TestOperationsAreCounted(t *testing.T) {
 	c := newTestClaims(budget).New(t.Context(), 1)
 	defer c.Close()
 	require.True(t, c.Begin(txn, proto.Size(txn)))
-	require.Greater(t, budget.UsedBytes(), 60*60*opBytes)
+	require.Greater(t, budget.UsedBytes(), 60*60*OpBytes)
 }

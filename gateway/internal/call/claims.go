@@ -15,8 +15,6 @@ import (
 type Claims struct {
 	budget *memory.Budget
 	planes *route.Planes
-	// maxRequestBytes is gateway.Config.MaxRequestBytes.
-	maxRequestBytes int
 	// maxSmallBytes is the size up to which a claim counts as small (memory.Claim.Open).
 	maxSmallBytes int
 	refusals      *RefusalLog
@@ -26,9 +24,9 @@ type Claims struct {
 }
 
 // NewClaims returns Claims on the given budget.
-func NewClaims(budget *memory.Budget, planes *route.Planes, maxRequestBytes, maxSmallBytes int, refusals *RefusalLog) *Claims {
+func NewClaims(budget *memory.Budget, planes *route.Planes, maxSmallBytes int, refusals *RefusalLog) *Claims {
 	return &Claims{
-		budget: budget, planes: planes, maxRequestBytes: maxRequestBytes, maxSmallBytes: maxSmallBytes, refusals: refusals,
+		budget: budget, planes: planes, maxSmallBytes: maxSmallBytes, refusals: refusals,
 		flowSeed: maphash.MakeSeed(), turns: newTurns(),
 	}
 }

@@ -23,7 +23,7 @@ const stepBytes = 64 << 10
 
 func newTestClaims(budget *memory.Budget) *Claims {
 	refusals := NewRefusalLog(slog.New(slog.DiscardHandler), clock.Real{})
-	return NewClaims(budget, route.NewPlanes(route.DefaultEtcdPrefix), 2<<20, 2<<20, refusals)
+	return NewClaims(budget, route.NewPlanes(route.DefaultEtcdPrefix), 2<<20, refusals)
 }
 
 // A crowd of answers of unknown size drops little work, and all get through.

@@ -27,6 +27,17 @@ func (c *Codec) unmarshal(b []byte, m proto.Message) error {
 	return nil
 }
 
+// NumOps returns the number of comparisons and operations that decoding a request of the given method would create.
+func (c *Codec) NumOps(method string, message []byte) int {
+	if method != pb.KV_Txn_FullMethodName {
+		return 0
+	}
+	if left := countOps(message, evaluate.MaxTxnDepth, c.MaxTotalTxnOps); left >= 0 {
+		return c.MaxTotalTxnOps - left
+	}
+	return 0
+}
+
 // countOps subtracts the comparisons and operations of an encoded transaction from opsLeft. The result is negative if they are
 // too many, or have more than maxDepth levels.
 func countOps(txn []byte, maxDepth, opsLeft int) int {

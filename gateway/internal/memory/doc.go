@@ -12,7 +12,7 @@
 //	request  a request that arrives or runs                      the whole budget, together with large and spare
 //
 // kube-apiserver's answers and events are small claims. The last kind is a [Request]. Resources share it fairly.
-// A large request arrives as an [Upload], which waits while its resource holds much.
+// A large request arrives as an [Upload], which waits while its resource holds much. So does one that decoding makes large.
 //
 // Claims are estimates. So the gateway also measures the memory in use ([Usage]), and tells the Budget the [Pressure]. Near
 // the limit all ceilings fall, and then only small claims and the requests of resources that hold little are granted.
@@ -21,6 +21,7 @@
 //
 //  1. A claim that waits holds nothing. So claims cannot deadlock, provided that a waiting request holds no seat.
 //  2. A claim that fits never waits, even if older ones do. Those that wait are tried in order, the small ones first.
+//     Among watches, a connection gets one small claim before any gets a second, and those of slow readers come last.
 //  3. A slow reader holds no small claim for long while another waits. Its claim becomes spare, or its call ends
 //     ([Claim.Lag]).
 //  4. The small claims of one [Client] take at most a quarter of the budget, and those of watches leave an eighth free.

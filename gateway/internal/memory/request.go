@@ -84,13 +84,6 @@ func (r *Request) holdLocked(b *Budget, p *pool, flow uint64, bytes int) {
 	}
 }
 
-// HasUploadRoom reports whether [Request.TakeUpload] would succeed now. It saves receiving a request that would be refused.
-func (b *Budget) HasUploadRoom(flow uint64, bytes int) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.admitLocked(&b.uploads, flow, bytes, bytes)
-}
-
 // admitLocked is like fitsPoolLocked, but counts refusals.
 func (b *Budget) admitLocked(p *pool, flow uint64, bytes, grown int) bool {
 	fits := b.fitsPoolLocked(p, flow, bytes, grown)

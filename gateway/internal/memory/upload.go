@@ -1,6 +1,9 @@
 package memory
 
-import "container/list"
+import (
+	"container/list"
+	"context"
+)
 
 const (
 	// Uploads wait once their resource holds 1/uploadDivisor of what remains free. So a storm of large writes holds a quarter
@@ -49,6 +52,45 @@ func (u *Upload) Begin(b *Budget, sender, flow uint64, bytes, headBytes int, onA
 	u.held.holdLocked(b, &b.heads, sender, headBytes)
 	u.waiting = b.waitingUploads.PushBack(u)
 	return false, nil
+}
+
+// Await is like Begin, but returns when the upload is admitted. It may be called again once the size is known better. An
+// admitted upload then shrinks, or waits anew if it needs over twice its size. After an error, it holds nothing.
+func (u *Upload) Await(ctx context.Context, b *Budget, sender, flow uint64, bytes, headBytes int) error {
+	if u.budget != nil && u.shrinkOrRelease(bytes) {
+		return nil
+	}
+	admitted := make(chan struct{})
+	isAdmitted, err := u.Begin(b, sender, flow, bytes, headBytes, func() { close(admitted) })
+	if isAdmitted || err != nil {
+		return err
+	}
+	select {
+	case <-admitted:
+		return nil
+	case <-ctx.Done():
+		u.Release()
+		return ctx.Err()
+	}
+}
+
+// shrinkOrRelease reports whether the upload stays admitted for the given size.
+func (u *Upload) shrinkOrRelease(bytes int) bool {
+	b := u.budget
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !u.isPromisedLocked(bytes) {
+		u.releaseLocked()
+		return false
+	}
+	u.bytes = min(u.bytes, bytes)
+	u.held.holdLocked(b, &b.uploads, u.sender, u.bytes)
+	return true
+}
+
+// isPromisedLocked reports whether the upload's admission covers a request of the given size.
+func (u *Upload) isPromisedLocked(bytes int) bool {
+	return u.held.pool == &u.budget.uploads && bytes <= 2*u.bytes
 }
 
 // fitsLocked reports whether the upload may arrive now.
@@ -118,12 +160,23 @@ func (u *Upload) Complete(r *Request, flow uint64, bytes int) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	defer u.releaseLocked()
-	isPromised := u.held.pool == &b.uploads && flow == u.flow && bytes <= 2*u.bytes
+	isPromised := flow == u.flow && u.isPromisedLocked(bytes)
 	if !isPromised && !b.admitLocked(&b.requests, flow, bytes, bytes) {
 		return false
 	}
 	r.holdLocked(b, &b.requests, flow, bytes)
 	return true
+}
+
+// CompleteWith is like Complete, for a request that exists already and has the given size. It cannot fail.
+//
+// REQUIRES: u is admitted, and r holds nothing.
+func (u *Upload) CompleteWith(r *Request, bytes int) {
+	b := u.budget
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	r.holdLocked(b, &b.requests, u.flow, bytes)
+	u.releaseLocked()
 }
 
 // HasWaitingUploads reports whether any upload waits to be admitted.

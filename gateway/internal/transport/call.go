@@ -177,6 +177,9 @@ func (s *Call) run() {
 // REQUIRES: copyBody has been called, because v may keep pointers into s.body.
 func (s *Call) decode(v any) error {
 	srv := s.conn.server
+	if err := s.awaitExpansion(); err != nil {
+		return err
+	}
 	if srv.cfg.DecodeNoCopy != nil && s.body[0] == 0 && srv.cfg.DecodeNoCopy(s.body[messagePrefix:], v) {
 		return nil
 	}

@@ -190,7 +190,7 @@ func (c *conn) start(ready []*Call) {
 			go s.serveHTTP()
 		case s.incoming != nil:
 			go s.serveStream()
-		case s.request.method.batched && s.body[0] == 0 && s.compressor == nil:
+		case s.request.method.batched && s.body[0] == 0 && s.compressor == nil && s.expandedBytes() == 0:
 			batch = append(batch, s)
 		default:
 			c.server.assign(s)

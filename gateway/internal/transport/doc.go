@@ -35,11 +35,13 @@
 //	call_start.go     the start of a call: creation, admission, registration and dispatch
 //	call.go           a Call: its state, its unary request and answer, the queuing of its data, and its end
 //	codec.go          encoding, decoding and compression of messages
+//	expansion.go      the wait for the memory that a request needs once it is decoded
 //	context.go        a call's context and response metadata
 //	deadline.go       the timer that enforces the deadlines of a connection's calls
 //	batch_handler.go  handlers that take and answer calls in batches
 //	stream.go         streaming calls as their handlers see them
 //	incoming.go       the buffer of a stream's received data
+//	stream_upload.go  the memory of a stream's long messages
 //	long_message.go   answers that are sent while they are produced
 //	http.go           plain HTTP requests on a gRPC connection
 //

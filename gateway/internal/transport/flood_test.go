@@ -216,7 +216,7 @@ func TestUnfinishedMessages(t *testing.T) {
 // maxIncompleteBytes.
 func TestUnfinishedStreamMessages(t *testing.T) {
 	const size = maxIncompleteBytes / 8
-	c := &conn{}
+	c := &conn{server: New(Config{})}
 	message := binary.BigEndian.AppendUint32(make([]byte, 1, messagePrefix+size), size-messagePrefix+1)[:size]
 	// begin returns a stream that has received all but the last byte of a message.
 	begin := func() (*incoming, error) {

@@ -5,6 +5,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"os"
 	"strings"
 	"time"
 
@@ -144,6 +145,15 @@ func (w *responseWriter) SetWriteDeadline(deadline time.Time) error {
 	if !deadline.IsZero() {
 		s.writeDeadline = c.server.ticks.Load() + c.server.inTicks(max(deadline.Sub(now()), 1))
 	}
+	return nil
+}
+
+// SetReadDeadline implements the method of http.ResponseController, but only for a deadline that has passed.
+func (w *responseWriter) SetReadDeadline(deadline time.Time) error {
+	if deadline.IsZero() || deadline.After(now()) {
+		return http.ErrNotSupported
+	}
+	w.call.incoming.close(os.ErrDeadlineExceeded)
 	return nil
 }
 

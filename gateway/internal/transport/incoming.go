@@ -9,6 +9,8 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 )
 
 // incoming is the buffer in which a stream's data waits until the handler reads it. The buffer holds at most the
@@ -26,6 +28,8 @@ type incoming struct {
 
 	// bufferedBytes is the size of the data that the handler has not taken as whole messages.
 	bufferedBytes atomic.Int64
+	// waiting is the upload of the next message while that waits for memory, and otherwise nil.
+	waiting atomic.Pointer[memory.Upload]
 
 	// mu guards the fields below. Its holder may take conn.mu.
 	mu       sync.Mutex
@@ -34,6 +38,8 @@ type incoming struct {
 	err      error
 	// onArrival is called when data arrives or the stream ends; see AsyncReceiver.
 	onArrival func()
+	// isClaimed is set once the next message has asked for memory (stream_upload.go).
+	isClaimed bool
 	// window is the remaining receive window.
 	window int
 	// owedWindow counts the consumed bytes for which no WINDOW_UPDATE has been sent yet.
@@ -98,6 +104,7 @@ func (in *incoming) next(maxSize int, wait bool) (compressed byte, message []byt
 			if totalSize := messagePrefix + int(n); len(rest) >= totalSize {
 				in.at += totalSize
 				in.bufferedBytes.Add(-int64(totalSize))
+				in.endMessage()
 				return rest[0], rest[messagePrefix:totalSize], in.charge(0)
 			}
 		}
@@ -171,7 +178,10 @@ func (in *incoming) fill(shouldWait bool) error {
 		in.arrived = in.arrived[:0]
 	}
 	in.at = 0
-	if cap(in.arrived) > 2*streamWindow {
+	if err := in.claimLocked(len(in.current) - rest); err != nil {
+		return err
+	}
+	if cap(in.arrived) > 2*streamWindow || in.waiting.Load() != nil {
 		in.arrived = nil
 	}
 	in.consumedLocked(len(in.current) - rest)
@@ -180,7 +190,7 @@ func (in *incoming) fill(shouldWait bool) error {
 
 // consumedLocked counts n bytes as consumed, and sends a WINDOW_UPDATE when one is due.
 func (in *incoming) consumedLocked(n int) {
-	if in.owedWindow += n; in.owedWindow >= (streamWindow-in.withheldWindow)/4 && in.err == nil {
+	if in.owedWindow += n; in.owedWindow >= (streamWindow-in.withheldWindow)/4 && in.err == nil && in.waiting.Load() == nil {
 		in.owedWindow += in.withheldWindow
 		in.withheldWindow = 0
 		in.window += in.owedWindow

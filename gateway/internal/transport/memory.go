@@ -91,17 +91,14 @@ const minPeekBytes = 512
 func (s *Call) claimRequestLocked(p []byte, totalSize int) bool {
 	c := s.conn
 	cfg := &c.server.cfg
-	var flow uint64
-	if cfg.FlowOf != nil {
-		received := s.body
-		if len(received) < minPeekBytes {
-			received = slices.Concat(received, p[:min(len(p), minPeekBytes)])
-		}
-		var start []byte
-		if received[0] == 0 { // The request is not compressed.
-			start = received[messagePrefix:]
-		}
-		flow = cfg.FlowOf(s.Method(), start)
+	received := s.body
+	if len(received) < minPeekBytes {
+		received = slices.Concat(received, p[:min(len(p), minPeekBytes)])
+	}
+	flow := s.flowOf(received)
+	if received[0] != 0 && totalSize >= headWindow {
+		// Only its end tells how large a compressed request becomes.
+		totalSize = max(totalSize, min(cfg.MaxMessageBytes, cfg.Memory.TotalBytes()/4))
 	}
 	upload := new(memory.Upload)
 	isAdmitted, err := upload.Begin(cfg.Memory, c.flow, flow, totalSize, min(totalSize, c.server.firstWindow), s.resumeUpload)

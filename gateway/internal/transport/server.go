@@ -58,6 +58,8 @@ type Config struct {
 	// FlowOf, if set, names the flow with which a complete request would share Memory. A request whose flow has no room
 	// waits. FlowOf gets the beginning of the encoded request, or nil, and runs with the connection locked.
 	FlowOf func(method string, start []byte) uint64
+	// DecodedBytes, if set, estimates the memory of a unary request once it is decoded. The request waits for that much.
+	DecodedBytes func(method string, message []byte) int
 	// ErrNoMemory is the status for a request that cannot wait for Memory, or has waited for WriteTimeout.
 	ErrNoMemory error
 	// Stalled, if set, is called for each call that is reset because its client has stopped reading or sending. The

@@ -47,6 +47,9 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 			if idle >= uploadStallTicks {
 				c.uploads.releaseSlotLocked(c, s)
 			}
+		case s.isUploadingLocked():
+			idle = now - s.progressAt
+			underPressure = c.server.cfg.Memory.HasWaitingUploads()
 		}
 		if s.answerClaim != nil || s.requestClaim != nil {
 			underPressure = underPressure || (idle >= shortTimeout && c.server.cfg.Memory.IsContended())

@@ -115,7 +115,7 @@ func TestPaddedUploads(t *testing.T) {
 
 // TestLongStreamMessage checks that the cost of receiving a message is linear in its length.
 func TestLongStreamMessage(t *testing.T) {
-	in := &incoming{err: io.EOF}
+	in := &incoming{call: &Call{conn: &conn{server: New(Config{})}}, err: io.EOF}
 	part := make([]byte, minMaxFrame)
 	moved := 0
 	for range 64 << 20 / len(part) {

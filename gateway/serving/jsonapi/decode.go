@@ -24,7 +24,11 @@ func decodeFast(text []byte, m proto.Message) bool {
 // A parser reads JSON. Its methods report whether they have understood the text.
 type parser struct{ rest []byte }
 
-func (p *parser) skipSpace() { p.rest = bytes.TrimLeft(p.rest, " \t\r\n") }
+func (p *parser) skipSpace() {
+	if len(p.rest) > 0 && p.rest[0] <= ' ' {
+		p.rest = bytes.TrimLeft(p.rest, " \t\r\n")
+	}
+}
 
 // take skips token if it comes next.
 func (p *parser) take(token string) (ok bool) {
@@ -84,7 +88,16 @@ func (p *parser) field(m protoreflect.Message, field protoreflect.FieldDescripto
 	switch {
 	case field.IsList():
 		list := m.Mutable(field).List()
-		return isMessage && p.sequence("[", "]", func() bool { return p.message(list.AppendMutable().Message(), depth-1) })
+		return p.sequence("[", "]", func() bool {
+			if isMessage {
+				return p.message(list.AppendMutable().Message(), depth-1)
+			}
+			v, ok := p.scalar(field)
+			if ok {
+				list.Append(v)
+			}
+			return ok
+		})
 	case isMessage:
 		return p.message(m.Mutable(field).Message(), depth-1)
 	}

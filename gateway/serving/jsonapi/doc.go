@@ -9,6 +9,7 @@
 //  3. A [Handler] is initialized lazily, on its first request.
 //  4. Requests, errors and responses are those of protojson, except for spaces. The usual ones take a shorter way
 //     (decode.go, encode.go).
+//  5. A long message is read only once it has its memory, and an idle stream keeps none of it (body.go).
 //
 // A [Handler] may serve requests concurrently.
 package jsonapi

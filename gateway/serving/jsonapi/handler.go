@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/etcd/api/v3/etcdserverpb/gw"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/electionpb"
@@ -40,9 +41,16 @@ type Config struct {
 	Conn grpc.ClientConnInterface
 	// MaxMessageBytes is the size of the largest protobuf message that the server reads.
 	MaxMessageBytes int
+	// MaxTotalTxnOps is the number of comparisons and operations beyond which a transaction is not decoded. 0 means no limit.
+	MaxTotalTxnOps int
+	// NewClaim returns the memory for the messages of a request.
+	NewClaim func(*http.Request) Claim
+	// IsUploadWanted reports whether to abort a request whose client has paused in a long message for the given time.
+	IsUploadWanted func(blocked time.Duration) bool
 	// AllowsOrigin reports whether web pages of an origin may open WebSockets.
 	AllowsOrigin func(origin string) bool
-	// StallTimeout is how long a client may take to read one MiB of a long response. It defaults to a minute.
+	// StallTimeout is how long a client may take to read one MiB of a long response, or to send 16 KiB of a long
+	// request. It defaults to a minute.
 	StallTimeout time.Duration
 	// IsMemoryWanted, if set, reports whether to abort a stream, such as a watch, whose client has left a message or a MiB
 	// unread for the given time.
@@ -84,7 +92,13 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *Handler) build() (http.Handler, error) {
-	mux := runtime.NewServeMux(runtime.WithMarshalerOption(runtime.MIMEWildcard, newMarshaler()))
+	mux := runtime.NewServeMux(
+		runtime.WithMarshalerOption(runtime.MIMEWildcard, newMarshaler()),
+		runtime.WithErrorHandler(func(ctx context.Context, mux *runtime.ServeMux, m runtime.Marshaler, w http.ResponseWriter, r *http.Request, err error) {
+			runtime.DefaultHTTPErrorHandler(ctx, mux, m, w, r, causeOf(ctx, err))
+		}),
+		runtime.WithStreamErrorHandler(func(ctx context.Context, err error) *status.Status { return status.Convert(causeOf(ctx, err)) }),
+	)
 	conn := h.cfg.Conn
 	for _, err := range []error{
 		gw.RegisterKVHandlerClient(h.lifetime, mux, pb.NewKVClient(conn)),
@@ -102,13 +116,50 @@ func (h *Handler) build() (http.Handler, error) {
 	}
 	limit := jsonGrowth * int64(h.cfg.MaxMessageBytes)
 	return h.webSockets(limit, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		limitedRequest := *r // Change a copy of r, because net/http still needs the original r.Body.
-		limitedRequest.Body = &boundedBody{ReadCloser: r.Body, max: limit, remaining: limit, length: r.ContentLength, isStream: StreamsRequests(r)}
-		mux.ServeHTTP(w, &limitedRequest)
+		ctx, fail := context.WithCancelCause(r.Context())
+		b := h.newBody(ctx, fail, w, r)
+		// The goroutine that reads a stream may outlive the handler. Once ctx has ended, it takes nothing more.
+		defer b.claim.Release()
+		defer b.evictor.end()
+		defer fail(nil)
+		r = r.WithContext(ctx) // This also copies r. net/http still needs the original r.Body.
+		r.Body = b
+		mux.ServeHTTP(w, r)
 	})), nil
 }
 
-// StreamsRequests reports whether r calls a method that takes a stream of requests.
-func StreamsRequests(r *http.Request) bool {
+// errStalled ends a request whose client has stopped in the middle of a long message.
+var errStalled = status.Error(codes.Unavailable, "pebbledash: the client has stopped sending or is slow; try again")
+
+func (h *Handler) newBody(ctx context.Context, fail context.CancelCauseFunc, w http.ResponseWriter, r *http.Request) *body {
+	b := &body{
+		ReadCloser: r.Body, ctx: ctx, fail: fail, claim: h.cfg.NewClaim(r),
+		maxBytes: jsonGrowth * h.cfg.MaxMessageBytes, length: r.ContentLength, isStream: streamsRequests(r),
+	}
+	if r.URL.Path == Path+"kv/txn" && h.cfg.MaxTotalTxnOps > 0 {
+		b.maxObjects = 1 + 2*h.cfg.MaxTotalTxnOps // An operation is an object within another.
+	}
+	b.evictor = &evictor{
+		isWanted: func(blocked time.Duration) bool {
+			return ctx.Err() == nil && (blocked >= h.cfg.StallTimeout || h.cfg.IsUploadWanted(blocked))
+		},
+		setDeadline: func(deadline time.Time) error {
+			fail(errStalled)
+			return http.NewResponseController(w).SetReadDeadline(deadline)
+		},
+	}
+	return b
+}
+
+// causeOf returns the status with which a body has ended the request of ctx, or else err.
+func causeOf(ctx context.Context, err error) error {
+	if cause := context.Cause(ctx); cause != nil && status.Code(cause) != codes.Unknown {
+		return cause
+	}
+	return err
+}
+
+// streamsRequests reports whether r calls a method that takes a stream of requests.
+func streamsRequests(r *http.Request) bool {
 	return r.URL.Path == Path+"watch" || r.URL.Path == Path+"lease/keepalive"
 }

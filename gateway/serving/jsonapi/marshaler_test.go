@@ -2,6 +2,7 @@ package jsonapi
 
 import (
 	"bytes"
+	"context"
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
@@ -9,14 +10,24 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+	"testing/iotest"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 )
 
-func bodyOf(text string) *boundedBody {
-	return &boundedBody{ReadCloser: io.NopCloser(strings.NewReader(text)), max: 4 << 20, remaining: 4 << 20, length: int64(len(text))}
+// freeClaim is a Claim that never waits.
+type freeClaim struct{}
+
+func (freeClaim) Await(context.Context, []byte, int, int) error { return nil }
+func (freeClaim) Keep(int)                                      {}
+func (freeClaim) Release()                                      {}
+
+func bodyOf(text string) *body {
+	return &body{
+		ReadCloser: io.NopCloser(strings.NewReader(text)), claim: freeClaim{}, evictor: new(evictor), maxBytes: 4 << 20, length: int64(len(text)),
+	}
 }
 
 // usualTexts must take the fast path, as one of the messages.
@@ -25,6 +36,7 @@ var usualTexts = []string{
 	` { "key" : "aw==", "value":"", "lease": 7, "prevKv": true, "ignore_value": false }` + "\n",
 	`{"key":"aw==","range_end":"AA==","limit":"-5","sort_order":"DESCEND"}`,
 	`{"compare":[{"key":"aw==","target":"MOD","mod_revision":"0"}],"success":[{"request_put":{"key":"aw=="}},{"requestTxn":{}}],"failure":[]}`,
+	`{"create_request":{"filters":["NOPUT","NODELETE"]}}`,
 	`{"name":"root","password":"a b"}`,
 	`{"header":{"revision":"3"},"events":[{"type":"DELETE","kv":{"key":"aw==","mod_revision":"3"}},{}],"cancel_reason":"x"}`,
 }
@@ -37,7 +49,7 @@ func FuzzMarshaler(f *testing.F) {
 		`{"lease":07}`, `{"lease":"+7"}`, `{"lease":7e1}`, `{"lease":7.0}`, `{"lease":-0}`, `{"lease":""}`, `{"lease":"`, `{"lease":"7`, `{"lease":}`,
 		`{"lease":9223372036854775808}`, `{"prev_kv":truex}`, `{"prev_kv":"true"}`, `{"sort_order":2}`, `{"sort_order":9}`, `{"sort_order":"UP"}`,
 		`{"compare":[{"version":0,"lease":0}]}`, `{"compare":[null]}`, `{"compare":[{},]}`, `{"name":"a\"b"}`, `{"name":"<é>"}`, "{\"name\":\"\xff\"}",
-		`{"header":{"cluster_id":"18446744073709551615"}}`, `{"create_request":{"filters":["NOPUT"]}}`,
+		`{"header":{"cluster_id":"18446744073709551615"}}`, `{"create_request":{"filters":[1,"x"]}}`, `"a"`, `7`, `}`, `{"a":[}]`,
 		strings.Repeat(`{"success":[{"request_txn":`, 40) + `{}` + strings.Repeat(`}]}`, 40),
 		`{"value":"` + strings.Repeat("AAAA", 10_000) + `"}`,
 	}, usualTexts...) {
@@ -105,4 +117,26 @@ func TestLargeValuesAreNotCopiedOften(t *testing.T) {
 	_, err := m.Marshal(&r)
 	require.NoError(t, err)
 	require.Less(t, allocated()-before, 2*valueBytes)
+}
+
+// A stream is split at the same places however it arrives.
+func TestStreamIsSplitIntoMessages(t *testing.T) {
+	names := []string{"a", `}"{`, `\`, `\"\\`, strings.Repeat("[", 3*headBytes), "b"}
+	var text strings.Builder
+	for _, name := range names {
+		fmt.Fprintf(&text, `{"other":[{}],"name":%q} `, name)
+	}
+	for _, r := range []io.Reader{strings.NewReader(text.String()), iotest.OneByteReader(strings.NewReader(text.String()))} {
+		b := bodyOf("")
+		b.ReadCloser = io.NopCloser(r)
+		b.isStream = true
+		d := newMarshaler().NewDecoder(b)
+		var got pb.AuthenticateRequest
+		for _, name := range names {
+			require.NoError(t, d.Decode(&got))
+			require.Equal(t, name, got.Name)
+			require.LessOrEqual(t, cap(b.rest), headBytes)
+		}
+		require.ErrorIs(t, d.Decode(&got), io.EOF)
+	}
 }

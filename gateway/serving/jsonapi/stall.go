@@ -36,9 +36,9 @@ func writeLong(w io.Writer, b []byte, timeout time.Duration, setDeadline func(ti
 const evictInterval = 100 * time.Millisecond
 
 // An evictor makes a blocked write of a stream fail when its memory is wanted. The end of the gRPC call would free
-// nothing, because the handler holds its messages, and is waiting for the client.
+// nothing, because the handler holds its messages, and is waiting for the client. A body uses one for its reads.
 type evictor struct {
-	// isWanted is Config.IsMemoryWanted. It is nil if no write is to fail.
+	// isWanted is like Config.IsMemoryWanted. It is nil if no write is to fail.
 	isWanted    func(blocked time.Duration) bool
 	setDeadline func(time.Time) error
 
@@ -52,7 +52,7 @@ type evictor struct {
 
 func (h *Handler) newEvictor(r *http.Request, setDeadline func(time.Time) error) *evictor {
 	e := &evictor{setDeadline: setDeadline}
-	if StreamsRequests(r) || r.URL.Path == Path+"election/observe" {
+	if streamsRequests(r) || r.URL.Path == Path+"election/observe" {
 		e.isWanted = h.cfg.IsMemoryWanted
 	}
 	return e

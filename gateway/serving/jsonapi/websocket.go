@@ -25,6 +25,8 @@ const (
 	webSocketProtocol = "Sec-WebSocket-Protocol"
 	webSocketBearer   = "Bearer"
 	webSocketBuffer   = 1 << 10
+	// webSocketPieceBytes is how much of a message is read ahead.
+	webSocketPieceBytes = 4 << 10
 	// webSocketGrace is how long a client may take to receive the last message when the server stops.
 	webSocketGrace = time.Second
 )
@@ -76,14 +78,19 @@ func (h *Handler) serveWebSocket(conn *websocket.Conn, r *http.Request, next htt
 	go func() {
 		defer in.Close()
 		defer cancel()
+		piece := make([]byte, webSocketPieceBytes)
 		// Keep reading after the last request, to notice when the client disconnects.
 		for {
-			_, message, err := conn.ReadMessage()
+			_, message, err := conn.NextReader()
 			if err != nil {
 				return
 			}
-			_, _ = in.Write(append(message, '\n'))
-			if !StreamsRequests(r) {
+			// Pass the message on in pieces, so that it waits in the network while there is no memory for it. After a failed
+			// read, NextReader fails too.
+			if _, err := io.CopyBuffer(in, message, piece); err == nil {
+				_, _ = io.WriteString(in, "\n")
+			}
+			if !streamsRequests(r) {
 				// This RPC takes a single request. End the body now, because the handler reads to EOF before it starts
 				// the RPC.
 				_ = in.Close()
@@ -129,6 +136,11 @@ type webSocketWriter struct {
 
 func (w *webSocketWriter) Header() http.Header { return w.header }
 func (w *webSocketWriter) WriteHeader(int)     {}
+
+// SetReadDeadline implements the method of http.ResponseController.
+func (w *webSocketWriter) SetReadDeadline(deadline time.Time) error {
+	return w.conn.NetConn().SetReadDeadline(deadline)
+}
 
 // Flush implements http.Flusher. It does nothing, because Write sends each line once it is complete.
 func (w *webSocketWriter) Flush() {}

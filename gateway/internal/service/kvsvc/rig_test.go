@@ -78,7 +78,7 @@ func completeConfig(base *service.Base, store *member.Member, cfg Config) Config
 	cfg.GroupQuotas = groupquota.New(store, groupquota.Config{Routes: cfg.Routes})
 	cfg.Codec = new(grpccodec.Codec)
 	cfg.Memory = memory.NewBudget(64 << 20)
-	cfg.Claims = call.NewClaims(cfg.Memory, planes, cfg.MaxRequestBytes, cfg.MaxRequestBytes, refusals)
+	cfg.Claims = call.NewClaims(cfg.Memory, planes, cfg.MaxRequestBytes, refusals)
 	cfg.Resources = watchsvc.NewResourceWatches(planes, store)
 	cfg.Interceptor = call.NewInterceptor(base, call.Config{
 		Store: store, Claims: cfg.Claims, Refusals: refusals, Codec: cfg.Codec, Admission: cfg.Admission, SlowRequest: time.Hour, Routes: cfg.Routes,

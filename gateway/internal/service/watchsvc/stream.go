@@ -284,10 +284,11 @@ func (ws *watchStream) handlePending(ctx context.Context) error {
 		if r == nil {
 			break
 		}
+		isProgress := r.GetProgressRequest() != nil // NB: r may be long, and must not stay in memory while the answer waits.
 		if err := ws.handle(r); err != nil {
 			return err
 		}
-		if r.GetProgressRequest() != nil {
+		if isProgress {
 			// Exit the loop, so that the progress request is answered before the next request is handled. The next
 			// request might cancel the stream's last watch, and the progress request would then be dropped. ws.wake
 			// makes sure that the remaining requests are handled later.
@@ -395,8 +396,9 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 		ws.startTicker()
 		ws.server.cfg.Resources.maybeAdd(ws, w, r)
 	}
+	start := cmp.Or(r.StartRevision, revision+1)
 	err := ws.send(&pb.WatchResponse{Header: ws.server.Header(revision), WatchId: w.id, Created: true})
-	if err == nil && cmp.Or(r.StartRevision, revision+1) < w.since {
+	if err == nil && start < w.since {
 		// To the caller, the revisions before its right are compacted.
 		return ws.cancelBefore(w, w.since)
 	}
