@@ -134,11 +134,16 @@ func TestStormWaitsBrieflyForSpareFollower(t *testing.T) {
 			followers := c.all(c.leader())
 			_, unhindered := c.debtStorm(2*time.Second, followers[0])
 			c.disks[followers[1]].tableBytesPerSecond.Store(int64(tables))
-			longest, bytesPerSecond := c.debtStorm(10*time.Second, followers[0])
+			canKeepUp := tables > unhindered*8/10
+			length := 10 * time.Second
+			if canKeepUp {
+				// Nothing waits until the follower has its 8 MiB of debt, and a small difference takes long to get there.
+				length *= 2
+			}
+			longest, bytesPerSecond := c.debtStorm(length, followers[0])
 			require.Less(c.t, longest, 300*time.Millisecond)
 			require.Greater(c.t, bytesPerSecond, unhindered*7/10)
 			require.Less(c.t, bytesPerSecond, unhindered*97/100, "nothing has waited for the follower")
-			canKeepUp := tables > unhindered*8/10
 			require.Equal(c.t, canKeepUp, r.numStalls(c.t, followers[1]) == 0)
 		})
 	}
