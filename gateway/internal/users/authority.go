@@ -65,6 +65,9 @@ type Authority struct {
 	// readLogThrottle throttles the log lines about an unreadable auth table.
 	readLogThrottle throttle.Throttle
 
+	// changeSem serializes this member's calls of Change. Of concurrent ones, all but one would have to start over.
+	changeSem chan struct{}
+
 	// state caches the users and roles. It is nil if they must be read again. Hold stateMu to set this field.
 	state atomic.Pointer[auth.State]
 	// decoded is the last table that could be read and decoded, or nil. A newer one is built from it and the changes since.
@@ -86,7 +89,7 @@ type Authority struct {
 // New returns an Authority that loads the users and roles on first use.
 func New(cfg Config) *Authority {
 	cfg.BcryptCost = bcryptCost(cfg.BcryptCost, cfg.Logger)
-	a := &Authority{cfg: cfg}
+	a := &Authority{cfg: cfg, changeSem: make(chan struct{}, 1)}
 	a.unchanged, a.endUnchanged = context.WithCancel(context.Background())
 	return a
 }
@@ -317,6 +320,18 @@ func (a *Authority) run(ctx context.Context, by Caller, trustRefusal bool, may R
 // Change is the entry point for updates of users and roles. It fails unless the client is an administrator. fn returns
 // the writes to make. It is called again if it might have seen outdated users and roles.
 func (a *Authority) Change(ctx context.Context, fn func(*auth.State) ([]auth.Write, error)) error {
+	// Only administrators wait for a turn, so that others cannot delay them.
+	if _, err := a.CheckLocal(ctx, Admin); err != nil {
+		if _, err := a.CheckLatest(ctx, Admin); err != nil {
+			return err
+		}
+	}
+	select {
+	case a.changeSem <- struct{}{}:
+		defer func() { <-a.changeSem }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 	// The first attempt uses this member's copy, because the store refuses the writes if that is outdated.
 	for check, isLatest := a.CheckLocal, false; ; check, isLatest = a.CheckLatest, true {
 		by, err := check(ctx, Admin)

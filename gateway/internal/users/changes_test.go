@@ -2,10 +2,14 @@ package users
 
 import (
 	"context"
+	"fmt"
 	"slices"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
@@ -52,6 +56,31 @@ func TestChangesDoNotReadTheTable(t *testing.T) {
 	require.NoError(t, a.write(root, a.Current(), []auth.Write{{Key: "role/bad", Value: []byte("{")}}))
 	a.Invalidate()
 	require.True(t, a.Current().DeniesAll())
+}
+
+func TestConcurrentChangesDoNotStartOver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const clients = 20
+		a, _ := newAuthority(t)
+		var attempts atomic.Int32
+		proceed := make(chan struct{})
+		for i := range clients {
+			go func() {
+				assert.NoError(t, a.Change(t.Context(), func(st *auth.State) ([]auth.Write, error) {
+					attempts.Add(1)
+					<-proceed
+					return st.AddRole(fmt.Sprint("role-", i))
+				}))
+			}()
+		}
+		synctest.Wait()
+		require.EqualValues(t, 1, attempts.Load(), "the others wait before they read the table")
+		close(proceed)
+		synctest.Wait()
+		latest, err := a.latest(t.Context())
+		require.NoError(t, err)
+		require.Len(t, latest.Roles(), clients)
+	})
 }
 
 func TestChangeOnLaggingMember(t *testing.T) {
