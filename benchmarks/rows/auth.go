@@ -59,7 +59,7 @@ func authForms() forms {
 			prepare: inOrder(addUser, invoke(pb.Auth_UserGrantRole_FullMethodName, userGrant)), clean: deleteUser,
 			request: named(func(name string) proto.Message { return &pb.AuthUserRevokeRoleRequest{Name: name, Role: appRole} }),
 		}},
-		pb.Auth_RoleAdd_FullMethodName:             {{request: roleAdd, clean: deleteRole}},
+		pb.Auth_RoleAdd_FullMethodName:             {{request: roleAdd, clean: deleteRole}, {Name: "by 32 clients", Clients: 32, request: roleAdd, clean: deleteRole}},
 		pb.Auth_RoleGet_FullMethodName:             {{request: always(&pb.AuthRoleGetRequest{Role: appRole})}},
 		pb.Auth_RoleList_FullMethodName:            {{request: always(&pb.AuthRoleListRequest{})}},
 		pb.Auth_RoleDelete_FullMethodName:          {{prepare: addRole, request: roleDelete}},

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/genproto/googleapis/api/annotations"
@@ -59,6 +60,8 @@ type Row struct {
 	// prepare and clean run before and after each call, and open and close before and after all. None of them is measured.
 	prepare, clean step
 	open, close    func(ctx context.Context, s *Session) error
+	// lastJSON holds the last request that was sent as JSON.
+	lastJSON *atomic.Pointer[encodedRequest]
 }
 
 // A step is a part of call n. No two calls of a store have the same number.
@@ -122,6 +125,7 @@ func (f forms) ofService(service protoreflect.ServiceDescriptor) (all []*Row, er
 		for _, r := range some {
 			r.Name = strings.TrimSpace(fmt.Sprintf("%s/%s %s", service.Name(), method.Name(), r.Name))
 			r.Method = method
+			r.lastJSON = new(atomic.Pointer[encodedRequest])
 			r.IsOwn = strings.HasPrefix(string(service.FullName()), "pebbledash.")
 			all = append(all, &r)
 		}

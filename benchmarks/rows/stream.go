@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
+	"sync"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
@@ -82,8 +83,23 @@ func (s *Session) withToken(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, "token", s.token)
 }
 
+type encodedRequest struct {
+	request proto.Message
+	text    func() ([]byte, error)
+}
+
+// encodeJSON encodes a repeated request only once. Otherwise a crowd would need the processors for itself.
+func (r *Row) encodeJSON(request proto.Message) ([]byte, error) {
+	last := r.lastJSON.Load()
+	if last == nil || last.request != request {
+		last = &encodedRequest{request, sync.OnceValues(func() ([]byte, error) { return protojson.Marshal(request) })}
+		r.lastJSON.Store(last)
+	}
+	return last.text()
+}
+
 func (s *Session) sendJSON(ctx context.Context, request proto.Message) (receiver, error) {
-	text, err := protojson.Marshal(request)
+	text, err := s.Row.encodeJSON(request)
 	if err != nil {
 		return nil, err
 	}
