@@ -49,7 +49,7 @@ func sleep(ctx context.Context, duration time.Duration) bool {
 
 // A task tells a process about the cluster of a draw.
 type task struct {
-	// Name is bystanderName or crowdsName.
+	// Name is bystanderName, crowdsName, or the name of the one crowd that the process runs.
 	Name      string
 	Seed      uint64
 	Endpoints []string

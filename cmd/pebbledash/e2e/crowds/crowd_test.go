@@ -118,12 +118,27 @@ type crowdsResult struct {
 	Compactor tally
 }
 
+// processNames returns the names of the tasks that run the crowds. A crowd of a row has its own process. Otherwise one
+// that keeps its process busy would turn the others into slow readers and senders.
+func (d *draw) processNames() (names []string) {
+	if d.store.Scale == 0 {
+		return []string{crowdsName}
+	}
+	for i := range d.crowds {
+		names = append(names, crowdName(i))
+	}
+	return names
+}
+
 // runCrowds runs the crowds and the compactions until ctx ends. The exit of the process ends the calls.
 func runCrowds(ctx context.Context, t task, onReady func()) (crowdsResult, error) {
 	pop := &population{task: t, draw: t.draw(), began: make(chan struct{})}
 	running := context.WithoutCancel(ctx)
 	recorders := make([]recorder, len(pop.draw.crowds))
 	for i, c := range pop.draw.crowds {
+		if t.Name != crowdsName && t.Name != crowdName(i) {
+			continue
+		}
 		id, err := t.identity(crowdName(i), firstCrowdHost+i)
 		if err != nil {
 			return crowdsResult{}, err

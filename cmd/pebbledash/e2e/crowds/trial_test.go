@@ -56,7 +56,7 @@ type trial struct {
 	began time.Time
 	// idleShare is the share of the time in which the machine's processors were idle while the crowds ran.
 	idleShare float64
-	// crowdsCPU is the processor time of the crowds' process.
+	// crowdsCPU is the processor time of the crowds' processes.
 	crowdsCPU time.Duration
 	crowds    crowdsResult
 	calls     []call
@@ -322,9 +322,13 @@ func (tr *trial) overload(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	crowds, err := tr.startChild(ctx, crowdsName)
-	if err != nil {
-		return err
+	var children []*child
+	for _, name := range tr.draw.processNames() {
+		c, err := tr.startChild(ctx, name)
+		if err != nil {
+			return err
+		}
+		children = append(children, c)
 	}
 	tr.began = wall.Now()
 	if err := server.Each(tr.disks(), func(d *disk) error { return d.hang(ctx) }); err != nil {
@@ -333,9 +337,25 @@ func (tr *trial) overload(ctx context.Context) error {
 	sleep(ctx, tr.draw.length-wall.Since(tr.began))
 	after, err := processors.ReadTimes()
 	tr.idleShare = after.IdleShareSince(before)
-	if err := errors.Join(err, crowds.finish(&tr.crowds)); err != nil {
+	if err := errors.Join(err, tr.finishCrowds(children)); err != nil {
 		return err
 	}
-	tr.crowdsCPU = crowds.Cmd.ProcessState.UserTime() + crowds.Cmd.ProcessState.SystemTime()
 	return server.Each(tr.disks(), (*disk).checkLimited)
+}
+
+// finishCrowds stops the processes of [draw.processNames], and joins their results.
+func (tr *trial) finishCrowds(children []*child) error {
+	for i, c := range children {
+		var result crowdsResult
+		if err := c.finish(&result); err != nil {
+			return err
+		}
+		tr.crowdsCPU += c.Cmd.ProcessState.UserTime() + c.Cmd.ProcessState.SystemTime()
+		if i == 0 {
+			tr.crowds = result
+		} else {
+			tr.crowds.Crowds[i] = result.Crowds[i]
+		}
+	}
+	return nil
 }
