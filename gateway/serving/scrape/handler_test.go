@@ -42,13 +42,13 @@ func TestAnswersAreThoseOfPrometheus(t *testing.T) {
 	auto := promauto.With(reg)
 	counters := auto.NewCounterVec(prometheus.CounterOpts{Name: "calls_total", Help: "Two\n# lines."}, []string{"method", "code"})
 	histogram := auto.NewHistogram(prometheus.HistogramOpts{Name: "call_seconds", Help: "Time."})
-	summary := auto.NewSummary(prometheus.SummaryOpts{Name: "pause_seconds", Objectives: map[float64]float64{0.5: 0.1}})
-	gauge := auto.NewGauge(prometheus.GaugeOpts{Name: "bytes", ConstLabels: prometheus.Labels{"group": "b"}})
+	summary := auto.NewSummary(prometheus.SummaryOpts{Name: "pause_seconds", Help: "Pauses.", Objectives: map[float64]float64{0.5: 0.1}})
+	gauge := auto.NewGauge(prometheus.GaugeOpts{Name: "bytes", ConstLabels: prometheus.Labels{"group": "b"}}) //nolint:promlinter // It has no help on purpose.
 	auto.NewGauge(prometheus.GaugeOpts{Name: "bytes", ConstLabels: prometheus.Labels{"group": "a"}})
 	var descs []*prometheus.Desc
 	reg.MustRegister(collectorFunc(func(to chan<- prometheus.Metric) {
 		for _, desc := range descs {
-			to <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, 1)
+			to <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, 1) //nolint:promlinter // The names are made at run time.
 		}
 	}))
 	newDesc := func(name string) *prometheus.Desc { return prometheus.NewDesc(name, "Help.", nil, nil) }
@@ -94,7 +94,7 @@ func TestAnswersAreThoseOfPrometheus(t *testing.T) {
 
 func TestUnchangedSeriesAreNotFormatted(t *testing.T) {
 	reg := prometheus.NewRegistry()
-	counters := promauto.With(reg).NewCounterVec(prometheus.CounterOpts{Name: "calls_total"}, []string{"method"})
+	counters := promauto.With(reg).NewCounterVec(prometheus.CounterOpts{Name: "calls_total", Help: "Calls."}, []string{"method"})
 	for i := range 1000 {
 		counters.WithLabelValues(fmt.Sprint(i))
 	}
