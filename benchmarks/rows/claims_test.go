@@ -75,11 +75,11 @@ func TestExclusiveRowsRun(t *testing.T) {
 	}
 }
 
-// A call may allocate claimFactor times its claim, because not all of it is in use at once. unclaimedBytes are free: the
-// seats bound such calls.
+// A call may allocate claimFactor times its claim, because not all of it is in use at once. unclaimedBytes are free. That
+// is twice what a scrape of the metrics allocates, with which the test measures.
 const (
 	claimFactor    = 3
-	unclaimedBytes = 512 << 10
+	unclaimedBytes = 1 << 20
 )
 
 // isStreamed reports whether a call frees each short part of its answer before it allocates the next.

@@ -81,6 +81,7 @@ func (s Store) Growth() float64 {
 func eventKey(i int64) []byte {
 	return fmt.Appendf(nil, "%sns-%04d/event-%06d", events, i/namespaceKeys, i)
 }
+
 func podKey(i int64) []byte   { return fmt.Appendf(nil, "%sns-%04d/pod-%06d", pods, i/namespaceKeys, i) }
 func thingKey(i int64) []byte { return fmt.Appendf(nil, "%sdefault/thing-%d", things, i) }
 
