@@ -235,9 +235,8 @@ func (b *bench) cellsOf(r *rows.Row, store string) []*cell {
 		cells = append(cells, &cell{row: r, store: store, isAtFollower: true})
 	}
 	if r.HasJSON() {
-		for _, c := range cells {
-			cells = append(cells, &cell{row: r, store: store, isAtFollower: c.isAtFollower, isJSON: true})
-		}
+		// The JSON API calls the gRPC service of its own member, so a follower would add nothing new.
+		cells = append(cells, &cell{row: r, store: store, isJSON: true})
 	}
 	return slices.DeleteFunc(cells, func(c *cell) bool {
 		// A compaction changes only what is read from the store. Other stores cover the interface and the member.

@@ -48,6 +48,6 @@ func TestRunBesideEtcd(t *testing.T) {
 		"-bin=etcd=" + etcd.Path, "-bin=pebbledash=" + server.PebbledashOnly(t).Path, "-dir=" + t.TempDir(),
 		"-stores=small", "-cells=^KV/DeleteRange one key|restart",
 	}, &text, io.Discard))
-	require.Contains(t, text.String(), "now: 5 cells")
-	require.Regexp(t, `(?m)^([\d.]+ +){2}.*KV/DeleteRange one key; JSON; follower; small$`, text.String())
+	require.Contains(t, text.String(), "now: 4 cells")
+	require.Regexp(t, `(?m)^([\d.]+ +){2}.*KV/DeleteRange one key; gRPC; follower; small$`, text.String())
 }
