@@ -150,6 +150,9 @@ type Config struct {
 
 	Logger *slog.Logger
 	Clock  clock.Clock
+
+	// writeTimeout replaces the default of transport.Config.WriteTimeout. Only tests set it.
+	writeTimeout time.Duration
 }
 
 // DefaultQuotaBytes is the default of Config.QuotaBytes. It equals etcd's default.

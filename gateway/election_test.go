@@ -138,6 +138,10 @@ func TestObserversThatDoNotRead(t *testing.T) {
 				release()
 			}()
 			require.Eventually(t, func() bool { return w.server.memory.UsedBytes() == 12<<20 }, time.Minute, time.Millisecond)
+			// A client that read earlier could still get the message.
+			require.Eventually(t, func() bool {
+				return sumOfMetric(t, w.server.cfg.Gatherer, "grpc_server_handled_total", "Observe") == 1
+			}, time.Minute, time.Millisecond)
 			for err == nil {
 				_, err = stream.Recv()
 			}
@@ -150,7 +154,7 @@ func TestObserversThatDoNotRead(t *testing.T) {
 func TestPromptObserverPassesThoseThatDoNotRead(t *testing.T) {
 	const numStalled = 40
 	value := make([]byte, 500<<10)
-	w := serveWatch(t, Config{RequestMemoryBytes: 16 << 20})
+	w := serveWatch(t, Config{RequestMemoryBytes: 16 << 20, writeTimeout: 12 * time.Hour})
 	w.server.stalls.EvictAfter = time.Hour
 	w.setLeader(nil)
 	conn := dialStaticWindow(t, w.addr)

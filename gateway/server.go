@@ -197,6 +197,7 @@ func (s *Server) newGRPCServer() *transport.Server {
 	return transport.New(transport.Config{
 		Credentials:       s.mux,
 		HandshakeTimeout:  s.cfg.HandshakeTimeout,
+		WriteTimeout:      s.cfg.writeTimeout,
 		Codec:             s.codec,
 		DecodeNoCopy:      s.codec.UnmarshalNoCopy,
 		EncodeShort:       s.codec.AppendShort,
