@@ -123,11 +123,17 @@ func TestObserversThatDoNotRead(t *testing.T) {
 			}
 			conn := dial(t, w.addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(64<<10))
 			stream := observe(testContext(t), t, conn, "e")
+			numMessages := 1.0
 			if isProclaimed {
 				w.awaitWatches(1)
 				w.store.put(value, "e/1")
+				numMessages++
 			}
-			require.Eventually(t, func() bool { return w.server.memory.UsedBytes() >= len(value) }, time.Minute, time.Millisecond)
+			// The value counts before it is in the stream's queue, and there is nothing to drop until then.
+			require.Eventually(t, func() bool {
+				return sumOfMetric(t, w.server.cfg.Gatherer, "grpc_server_msg_sent_total", "Observe") == numMessages
+			}, time.Minute, time.Millisecond)
+			require.GreaterOrEqual(t, w.server.memory.UsedBytes(), len(value))
 
 			// The first claim takes all that large ones may have, so the second one waits.
 			release, err := w.server.claims.Reserve(testContext(t), 12<<20)
