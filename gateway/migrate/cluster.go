@@ -43,6 +43,8 @@ type Endpoint struct {
 	LoginHint string
 	// FlagPrefix begins the names of the TLS flags that errors mention, such as "from-".
 	FlagPrefix string
+	// DialTimeout, if set, limits each attempt to connect.
+	DialTimeout time.Duration
 
 	// dial, if set, opens the connections in place of the network.
 	dial func(context.Context) (net.Conn, error)
@@ -142,8 +144,9 @@ func logIn(ctx context.Context, e Endpoint, attempt int, options []grpc.DialOpti
 		// Send keepalives, because a host that loses power does not close its connections.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 10 * time.Second}),
 	)
-	if attempt < len(e.URLs)-1 {
-		options = append(options, grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: connectTimeout}))
+	if attempt < len(e.URLs)-1 || e.DialTimeout > 0 {
+		timeout := cmp.Or(e.DialTimeout, connectTimeout)
+		options = append(options, grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: timeout}))
 	}
 	target := strings.ReplaceAll(u.Host, "%", "%25") // gRPC parses the target as a URL, so escape any IPv6 zone.
 	if e.dial != nil {

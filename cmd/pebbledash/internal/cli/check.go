@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -37,8 +38,9 @@ URLs, and compares their data. It changes nothing, but needs room for a copy of 
 runs. The exit code is 1 if a problem must be solved first.
 
 MANIFEST is etcd's pod, such as /etc/kubernetes/manifests/etcd.yaml, or its configuration file. Without
-it, the flags after "--" and the ETCD_ variables count. These settings also give the defaults for the
-endpoint and the certificates. Run the command on each member's machine, as root or etcd's user.`
+it, the flags after "--" and the ETCD_ variables count, or else the settings of this machine's etcd. These
+settings also give the defaults for the endpoint and the certificates. Run the command on each member's
+machine, as root or etcd's user.`
 	var client connect.ClientFlags
 	client.Add(cmd.Flags())
 	subcommand.AddWriteOutFlag(cmd, []string{subcommand.FormatSimple, subcommand.FormatJSON}, func(cmd *cobra.Command, args []string, format string) error {
@@ -46,12 +48,13 @@ endpoint and the certificates. Run the command on each member's machine, as root
 		if err != nil {
 			return err
 		}
+		isFound := len(args) == 0 && findEtcd(cmd, environ, &manifest)
 		var report preflight.Report
 		if cfg, err := configOf(cmd.Context(), manifest); err != nil {
 			report.Addf(preflight.Problem, "flags", "Pebbledash would not start: %v", err)
 		} else {
 			report.Addf(preflight.OK, "flags", "Pebbledash accepts the given settings")
-			if len(args) == 0 {
+			if len(args) == 0 && !isFound {
 				report[0].Level = preflight.Note
 				report[0].Text = "no manifest was given: assuming etcd's defaults and the ETCD_ variables"
 			}
@@ -100,6 +103,26 @@ func readManifest(cmd *cobra.Command, args, environ []string) (m preflight.Manif
 		return m, fmt.Errorf("%s: %w; you can give etcd's flags after \"--\" instead", args[0], err)
 	}
 	return m, nil
+}
+
+// findEtcd sets manifest to that of this machine's etcd, unless there is none, or flags or variables describe another one.
+func findEtcd(cmd *cobra.Command, environ []string, manifest *preflight.Manifest) (isFound bool) {
+	named, _ := subcommand.LookupEnv(environ, connect.ClientEnv+"ENDPOINTS")
+	hasSettings := slices.ContainsFunc(environ, func(e string) bool { return strings.HasPrefix(e, etcdEnv) })
+	// The manifest's certificates must not reach an endpoint that the user has named.
+	if hasSettings || cmd.ArgsLenAtDash() == 0 || named != "" || cmd.Flags().Changed("endpoints") {
+		return false
+	}
+	m, err := connect.LocalMember(cmd, "")
+	if err != nil {
+		fmt.Fprintf(cmd.ErrOrStderr(), "warning: %v; name etcd's manifest\n", err)
+	}
+	if m == nil || m.Kind != connect.KindEtcd {
+		return false
+	}
+	fmt.Fprintln(cmd.ErrOrStderr(), "note: checking", m)
+	*manifest = m.Manifest
+	return true
 }
 
 // configOf returns the configuration that the server would run with.

@@ -18,6 +18,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/backupcmd"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/connect"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/display"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/historycmd"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/inspectcmd"
@@ -157,6 +158,7 @@ such as ETCD_DATA_DIR for --data-dir. A flag overrides its variable.`,
 			if cmd.HasParent() && pathOf(cmd) != "mirror" {
 				SetPrivateUmask()
 			}
+			cmd.SetContext(connect.WithParser(cmd.Context(), parseLocal))
 			return checkMode(cmd)
 		},
 		SilenceErrors: true,
@@ -201,7 +203,7 @@ such as ETCD_DATA_DIR for --data-dir. A flag overrides its variable.`,
 	cliflag.SetUsageAndHelpFunc(cmd, sections, display.ColumnsOf(os.Stdout)) // A width of 0 disables wrapping.
 	cmd.CompletionOptions.DisableDefaultCmd = true
 	ver, _ := Version()
-	cmd.AddCommand(backupcmd.NewSnapshot(ver), backupcmd.NewBackup(environ, ver), newMigrateCommand(), newMembersCommand(environ), newQuotaCommand(environ))
+	cmd.AddCommand(backupcmd.NewSnapshot(ver), backupcmd.NewBackup(environ, ver), newMigrateCommand(environ), newMembersCommand(environ), newQuotaCommand(environ))
 	for _, parent := range []string{"snapshot", "backup"} {
 		restore, _, _ := cmd.Find([]string{parent, "restore"})
 		backupcmd.AddSkipExisting(restore)

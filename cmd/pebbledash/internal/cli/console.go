@@ -35,17 +35,27 @@ func newConsole(environ []string) *cobra.Command {
 	cmd.Long = `Connects to a member's console with your client certificate, and prints a link for a browser on
 this machine. The link works once. The command runs until you stop it.
 
+    pebbledash console
     pebbledash console https://10.0.0.1:2383 --cacert=ca.crt --cert=client.crt --key=client.key
 
-URL is one of the member's --listen-operators-urls. The default is port 2383 of the first endpoint, or
-2483 if that has a mirror's port, 2479.`
-	var f connect.ClientFlags
+URL is one of the member's --listen-operators-urls. On a member's machine the command finds it, and the
+certificates. Otherwise the default is port 2383 of the first endpoint, or 2483 if that has a mirror's
+port, 2479.`
+	f := connect.ClientFlags{Target: connect.Console}
 	f.Add(cmd.Flags())
 	port := cmd.Flags().Uint16("port", 0, "Port to listen on at 127.0.0.1. 0 picks a free port.")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if len(args) > 0 {
+			// The URL decides whether the certificates of a local member apply.
+			f.Endpoints = args
+			cmd.Flags().Lookup("endpoints").Changed = true
+		}
 		cfg, err := f.Config(cmd, environ)
 		if err != nil {
 			return err
+		}
+		if f.IsLocal {
+			args = cfg.Endpoints
 		}
 		member, err := consoleURL(&cfg, args)
 		if err != nil {

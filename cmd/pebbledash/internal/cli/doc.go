@@ -5,9 +5,11 @@
 // # Files
 //
 //	command.go          Main, the root command, and exit codes
+//	local.go            parses the settings of a member or a mirror on this machine
 //	signal.go           the signals that stop the process
 //	umask.go            the permissions of new files
 //	migrate.go          the "migrate" commands, with their flags and progress
+//	migrate_connect.go  how they reach the two clusters
 //	migrate_single.go   their flags and results for single resources
 //	side_flags.go       the flags for the source or the destination of a migration or a mirror
 //	mirror.go           "mirror": its flags and variables

@@ -29,7 +29,8 @@ const leftoverHint = "delete any files " + snapshotFiles + " in --work-dir, beca
 
 // migrateFlags are the flags of "migrate" and its subcommands.
 type migrateFlags struct {
-	from, to   sideFlags
+	from       sideFlags
+	to         destinationFlags
 	resources  resourceFlags
 	workDir    string
 	force      bool
@@ -38,7 +39,7 @@ type migrateFlags struct {
 
 func (f *migrateFlags) add(fs *pflag.FlagSet) {
 	f.from.add(fs, "from", "the cluster to migrate")
-	f.to.add(fs, "to", "the Pebbledash to migrate to", "127.0.0.1:2379")
+	f.to.add(fs)
 	f.resources.add(fs)
 	fs.BoolVar(&f.allowsOpen, "allow-open-destination", false, "Copy into a cluster that other machines can read without a certificate or a login, "+
 		"although the old one demands one.")
@@ -47,13 +48,16 @@ func (f *migrateFlags) add(fs *pflag.FlagSet) {
 		"The next run uses or deletes it.")
 }
 
-func (f *migrateFlags) config(cmd *cobra.Command) (cfg migrate.Config, show *migrateProgress, err error) {
+func (f *migrateFlags) config(cmd *cobra.Command, environ []string) (cfg migrate.Config, show *migrateProgress, err error) {
 	show = &migrateProgress{line: display.NewLiveLine(cmd.ErrOrStderr()), clock: clock.Real{}}
 	cfg = migrate.Config{AllowsOpenDestination: f.allowsOpen, WorkDir: f.workDir, Clock: clock.Real{}, Report: show.report, OnRetry: show.retrying}
+	if environ, err = f.completeSource(cmd, environ); err != nil {
+		return cfg, show, err
+	}
 	if cfg.From, err = f.from.endpoint(); err != nil {
 		return cfg, show, err
 	}
-	if cfg.To, err = f.to.endpoint(); err != nil {
+	if cfg.To, err = f.to.endpoint(cmd, environ); err != nil {
 		return cfg, show, err
 	}
 	if err := f.resources.apply(cmd.Flags(), &f.from, &cfg); err != nil {
@@ -63,11 +67,14 @@ func (f *migrateFlags) config(cmd *cobra.Command) (cfg migrate.Config, show *mig
 }
 
 // newMigrateCommand returns the command "migrate".
-func newMigrateCommand() *cobra.Command {
+func newMigrateCommand(environ []string) *cobra.Command {
 	cmd := subcommand.New("migrate", "Move a running etcd or Pebbledash, or single resources of it, into a running Pebbledash")
 	cmd.Long = `Copies a live cluster into an empty, running Pebbledash cluster and keeps the copy in
 sync. It copies all keys with their revisions, the history since the last compaction,
 leases and users. It runs until you stop it. Run it again to continue.
+
+The new cluster is at --to, or at etcdctl's flags and variables, or else on this machine. If
+$ETCDCTL_ENDPOINTS is in --from, the variables describe the old cluster instead.
 
 With --from-overrides it merges the etcds that kube-apiserver uses for single resources.
 With --resources it moves only those resources, and the new cluster may already serve others.
@@ -78,7 +85,7 @@ When it reports "in step", stop the clients that write to the old cluster, run
 	var f migrateFlags
 	f.add(cmd.Flags())
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		cfg, show, err := f.config(cmd)
+		cfg, show, err := f.config(cmd, environ)
 		if err != nil {
 			return err
 		}
@@ -94,11 +101,11 @@ When it reports "in step", stop the clients that write to the old cluster, run
 		}
 		return err
 	}
-	cmd.AddCommand(newMigrateFinish(), newMigrateStatus(), newMigrateAbort())
+	cmd.AddCommand(newMigrateFinish(environ), newMigrateStatus(environ), newMigrateAbort(environ))
 	return cmd
 }
 
-func newMigrateFinish() *cobra.Command {
+func newMigrateFinish(environ []string) *cobra.Command {
 	cmd := subcommand.New("finish", "Compare the two clusters, and end the migration")
 	cmd.Long = `Waits until the new cluster has received every change from the old cluster. Then it compares all
 key versions and leases, copies the users, and ends the migration. After that, the new cluster
@@ -113,7 +120,7 @@ It also fails if the data uses more than 90% of any quota in the new cluster.`
 	cmd.Flags().BoolVar(&f.force, "force", false, "Finish even if the old cluster is still receiving writes. Writes "+
 		"that have not been copied yet are lost.")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		cfg, show, err := f.config(cmd)
+		cfg, show, err := f.config(cmd, environ)
 		if err != nil {
 			return err
 		}
@@ -167,17 +174,17 @@ func printFinished(cmd *cobra.Command, cfg migrate.Config, done migrate.FinishRe
 const askTimeout = 10 * time.Second
 
 // newMigrateRequestCommand returns a command that makes one request to the new cluster and prints the answer.
-func newMigrateRequestCommand(use, short string, request func(context.Context, migrate.Endpoint) (string, error)) *cobra.Command {
+func newMigrateRequestCommand(environ []string, use, short string, request func(context.Context, migrate.Endpoint) (string, error)) *cobra.Command {
 	cmd := subcommand.New(use, short)
 	cmd.Args = subcommand.NoArguments
-	var to sideFlags
-	to.add(cmd.Flags(), "to", "the destination Pebbledash cluster", "127.0.0.1:2379")
+	var to destinationFlags
+	to.add(cmd.Flags())
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		e, err := to.endpoint()
+		e, err := to.endpoint(cmd, environ)
 		if err != nil {
 			return err
 		}
-		ctx, cancel := context.WithTimeout(cmd.Context(), askTimeout*time.Duration(max(len(e.URLs), 1)))
+		ctx, cancel := context.WithTimeout(cmd.Context(), (askTimeout+e.DialTimeout)*time.Duration(max(len(e.URLs), 1)))
 		defer cancel()
 		text, err := request(ctx, e)
 		if err != nil {
@@ -189,8 +196,8 @@ func newMigrateRequestCommand(use, short string, request func(context.Context, m
 	return cmd
 }
 
-func newMigrateStatus() *cobra.Command {
-	return newMigrateRequestCommand("status", "Show the progress of a migration", func(ctx context.Context, to migrate.Endpoint) (string, error) {
+func newMigrateStatus(environ []string) *cobra.Command {
+	return newMigrateRequestCommand(environ, "status", "Show the progress of a migration", func(ctx context.Context, to migrate.Endpoint) (string, error) {
 		st, err := migrate.Status(ctx, to)
 		if err != nil {
 			return "", err
@@ -220,9 +227,9 @@ func newMigrateStatus() *cobra.Command {
 	})
 }
 
-func newMigrateAbort() *cobra.Command {
+func newMigrateAbort(environ []string) *cobra.Command {
 	var dryRun bool
-	cmd := newMigrateRequestCommand("abort", "Abort a migration. The new cluster keeps the data copied so far", func(ctx context.Context, to migrate.Endpoint) (string, error) {
+	cmd := newMigrateRequestCommand(environ, "abort", "Abort a migration. The new cluster keeps the data copied so far", func(ctx context.Context, to migrate.Endpoint) (string, error) {
 		if !dryRun {
 			return "the migration was aborted; empty the new cluster before you start another migration\n" + leftoverHint, migrate.Abort(ctx, to)
 		}

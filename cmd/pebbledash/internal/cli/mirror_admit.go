@@ -9,13 +9,12 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/connect"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/display"
 	"github.com/pebbledash/pebbledash/gateway/migrate"
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
-	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // admission decides which certificates the mirror admits.
@@ -24,7 +23,7 @@ import (
 // the source might refuse any certificate.
 func (f *mirrorFlags) admission(cfg *options.CompletedConfig, dir migrate.DirInfo) (a migrate.Admission, err error) {
 	if cfg.AutoTLS && cfg.TLS.CertFile == "" {
-		a.SelfSignedFile = absolute(selfSignedFile(cfg.DataDir))
+		a.SelfSignedFile = absolute(connect.SelfSignedFile(cfg.DataDir))
 	}
 	caFile := cfg.TLS.TrustedCAFile
 	hasClientRule := cfg.TLS.CRLFile != "" || len(cfg.TLS.AllowedNames)+len(cfg.TLS.AllowedHosts) > 0
@@ -74,33 +73,8 @@ func (f *mirrorFlags) admission(cfg *options.CompletedConfig, dir migrate.DirInf
 
 // isOtherAuthority reports whether an authority is known not to have signed --from-cert.
 func (f *mirrorFlags) isOtherAuthority(caFile string) bool {
-	isSigned, err := hasSigned(caFile, f.from.certFile, f.from.keyFile)
-	return err == nil && !isSigned && f.from.certFile != ""
-}
-
-// hasSigned reports whether an authority has signed a certificate.
-func hasSigned(caFile, certFile, keyFile string) (bool, error) {
-	config, err := pemfile.LoadClientTLS("", caFile, certFile, keyFile)
-	if err != nil || len(config.Certificates) == 0 {
-		return false, err
-	}
-	pair := config.Certificates[0]
-	// An expired certificate must not keep the mirror from starting.
-	check := x509.VerifyOptions{Roots: config.RootCAs, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}}
-	for _, der := range pair.Certificate[1:] {
-		if cert, err := x509.ParseCertificate(der); err == nil {
-			check.Intermediates.AddCert(cert)
-		}
-	}
-	for _, check.CurrentTime = range []time.Time{{}, pair.Leaf.NotBefore, pair.Leaf.NotAfter} {
-		if _, err = pair.Leaf.Verify(check); err == nil {
-			return true, nil
-		}
-	}
-	if errors.As(err, new(x509.UnknownAuthorityError)) {
-		return false, nil
-	}
-	return false, err
+	isSigned, err := connect.HasSigned(caFile, f.from.certFile)
+	return err == nil && !isSigned
 }
 
 // describeRule says which clients a member with this configuration admits.
@@ -113,10 +87,6 @@ func describeRule(cfg *options.CompletedConfig) string {
 		text += ", except those in " + absolute(cfg.TLS.CRLFile)
 	}
 	return text
-}
-
-func selfSignedFile(dataDir string) string {
-	return filepath.Join(dataDir, member.FixturesName, "client", "cert.pem")
 }
 
 func absolute(path string) string {
@@ -135,7 +105,7 @@ func (f *mirrorFlags) clientFlags(cfg *options.CompletedConfig, a *migrate.Admis
 		return flags
 	}
 	for _, caFile := range []string{a.SelfSignedFile, f.from.caFile, cfg.TLS.TrustedCAFile} {
-		if isSigned, _ := hasSigned(caFile, cfg.TLS.CertFile, cfg.TLS.KeyFile); caFile != "" && (isSigned || caFile == a.SelfSignedFile) {
+		if isSigned, _ := connect.HasSigned(caFile, cfg.TLS.CertFile); caFile != "" && (isSigned || caFile == a.SelfSignedFile) {
 			flags = append(flags, "--cacert="+absolute(caFile))
 			break
 		}

@@ -40,17 +40,15 @@ func newMirrorSubcommand(use, short string, environ []string) (*cobra.Command, *
 	cmd.Args = subcommand.NoArguments
 	c := &mirrorClient{environ: environ}
 	c.flags.Add(cmd.Flags())
+	c.flags.Target = connect.MirrorOnly
 	c.flags.Endpoints = []string{fmt.Sprint("127.0.0.1:", mirrorClientPort)}
 	cmd.Flags().Lookup("endpoints").DefValue = "[" + c.flags.Endpoints[0] + "]"
 	return cmd, c
 }
 
-// configure reads the flags. Without any, a node of kubeadm has the certificates for a mirror with default flags.
+// configure reads the flags, and finds the mirror on this machine.
 func (c *mirrorClient) configure(cmd *cobra.Command) (err error) {
-	if c.cfg, err = c.flags.Config(cmd, c.environ); err != nil || c.cfg.TLS != nil || cmd.Flags().Changed("endpoints") {
-		return err
-	}
-	c.cfg.TLS, err = kubeadmMirrorTLS()
+	c.cfg, err = c.flags.Config(cmd, c.environ)
 	return err
 }
 

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/connect"
 	"github.com/pebbledash/pebbledash/gateway/migrate"
 )
 
@@ -44,7 +45,7 @@ func (f *mirrorFlags) defaultSource(needsURLs bool) error {
 		from.keyFile = node.keyFile
 		f.isOnKubeadm = true
 	case from.caFile == "" && from.certFile != "":
-		if isSigned, _ := hasSigned(node.caFile, from.certFile, from.keyFile); isSigned {
+		if isSigned, _ := connect.HasSigned(node.caFile, from.certFile); isSigned {
 			from.caFile = node.caFile
 			f.isOnKubeadm = true
 		}

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -13,11 +12,10 @@ import (
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/connect"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/preflight"
-	"github.com/pebbledash/pebbledash/pkg/pemfile"
 )
 
 // kubeadmDir holds kubeadm's files on a control-plane node.
-const kubeadmDir = "/etc/kubernetes"
+const kubeadmDir = connect.KubeadmDir
 
 // kubeadmFile returns the path of one of etcd's certificates or keys.
 func kubeadmFile(name string) string { return filepath.Join(kubeadmDir, "pki/etcd", name) }
@@ -79,34 +77,16 @@ func kubeadmSource() (source sideFlags, isExternal bool) {
 	return source, true
 }
 
-// documentedMirrorDir is the --data-dir of the unit, the static pod and the manual.
-const documentedMirrorDir = "/var/lib/pebbledash-mirror"
-
-// kubeadmMirrorTLS returns the configuration for a client of a mirror with default flags, or nil if this is no node of kubeadm.
-func kubeadmMirrorTLS() (*tls.Config, error) {
-	node, isExternal := kubeadmSource()
-	if node.certFile == "" {
-		return nil, nil
+// hostOf returns the host and port of an endpoint.
+func hostOf(endpoint string) string {
+	if u, err := url.Parse(endpoint); err == nil && u.Host != "" {
+		return u.Host
 	}
-	config, err := pemfile.LoadClientTLS("", node.caFile, node.certFile, node.keyFile)
-	if err != nil {
-		return nil, fmt.Errorf("cannot use kubeadm's certificates; run as root, or set --cacert, --cert and --key: %w", err)
-	}
-	// A node with an external etcd has no certificate for servers.
-	if selfSigned, err := os.ReadFile(selfSignedFile(documentedMirrorDir)); err == nil && isExternal && config.RootCAs != nil {
-		config.RootCAs.AppendCertsFromPEM(selfSigned)
-	}
-	return config, nil
+	return endpoint
 }
 
 // isManifestOf reports whether etcd's manifest describes the source.
 func isManifestOf(m preflight.Manifest, from []string) bool {
-	hostOf := func(text string) string {
-		if u, err := url.Parse(text); err == nil && u.Host != "" {
-			return u.Host
-		}
-		return text
-	}
 	for own := range strings.SplitSeq(valueIn(m, "listen-client-urls")+","+valueIn(m, "advertise-client-urls"), ",") {
 		own = strings.Replace(own, "//0.0.0.0:", "//127.0.0.1:", 1)
 		if slices.ContainsFunc(from, func(u string) bool { return hostOf(u) == hostOf(own) }) {

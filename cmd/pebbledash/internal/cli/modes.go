@@ -30,7 +30,7 @@ const (
 		"keep-revisions bump-revision mark-compacted skip-existing "
 	selectionFlagNames = " namespace all-namespaces etcd-prefix encryption-provider-config "
 	fromFlagNames      = " from from-cacert from-cert from-key from-insecure-skip-tls-verify from-user work-dir "
-	toFlagNames        = " to to-cacert to-cert to-key to-insecure-skip-tls-verify to-user "
+	toFlagNames        = " to to-cacert to-cert to-key to-insecure-skip-tls-verify to-user" + connect.ClientFlagNames
 
 	// narrowingFlagNames must not be empty. An unset variable of the shell would otherwise widen or change the command's work.
 	narrowingFlagNames = "namespace etcd-prefix selector to-snapshot discard-line writer"

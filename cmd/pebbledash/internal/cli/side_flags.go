@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/connect"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/gateway/migrate"
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
@@ -22,11 +23,13 @@ type sideFlags struct {
 	caFile, certFile, keyFile string
 	user                      string
 	insecureSkipVerify        bool
+	// serverName has no flag of its own. It comes from etcdctl's.
+	serverName string
 }
 
-func (f *sideFlags) add(fs *pflag.FlagSet, side, description string, defaultURLs ...string) {
+func (f *sideFlags) add(fs *pflag.FlagSet, side, description string) {
 	f.side = side
-	options.ListVar(fs, &f.urls, side, defaultURLs, "Client URLs of "+description+", comma-separated. If one fails, the next is used. "+
+	options.ListVar(fs, &f.urls, side, nil, "Client URLs of "+description+", comma-separated. If one fails, the next is used. "+
 		"HOST:PORT means https if certificates are given.")
 	fs.StringVar(&f.caFile, side+"-cacert", "", "File with the CA certificates used to verify the server certificate of --"+side+". If "+
 		"empty, the system's certificate authorities are used.")
@@ -37,7 +40,16 @@ func (f *sideFlags) add(fs *pflag.FlagSet, side, description string, defaultURLs
 }
 
 func (f *sideFlags) hasTLSFlags() bool {
-	return f.caFile != "" || f.certFile != "" || f.keyFile != "" || f.insecureSkipVerify
+	return f.caFile != "" || f.certFile != "" || f.keyFile != "" || f.serverName != "" || f.insecureSkipVerify
+}
+
+func (f *sideFlags) setAccess(a *connect.Access) {
+	f.urls = a.Endpoints
+	f.caFile = a.CAFile
+	f.certFile = a.CertFile
+	f.keyFile = a.KeyFile
+	f.serverName = a.ServerName
+	f.insecureSkipVerify = a.SkipsVerify
 }
 
 // endpoint returns the endpoint that the flags describe.
@@ -98,6 +110,7 @@ func (f *sideFlags) loadTLS() (*tls.Config, error) {
 	if err != nil {
 		return nil, err
 	}
+	config.ServerName = f.serverName
 	config.InsecureSkipVerify = f.insecureSkipVerify
 	return config, nil
 }

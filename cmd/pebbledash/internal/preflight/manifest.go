@@ -23,6 +23,14 @@ type Manifest struct {
 	emptyDirs []string
 }
 
+// ErrNoContainer means that a pod does not run the wanted program.
+var ErrNoContainer = errors.New("no container of the pod has the command")
+
+// IsSetting reports whether a variable may be meant for a member or a mirror.
+func IsSetting(name string) bool {
+	return strings.HasPrefix(name, "ETCD_") || strings.HasPrefix(name, "PEBBLEDASH_MIRROR_")
+}
+
 // ParseManifest reads a pod, or etcd's configuration file, from the content of the file at path.
 func ParseManifest(path string, content []byte) (Manifest, error) {
 	return ParseManifestOf("etcd", path, content)
@@ -47,7 +55,7 @@ func ParseManifestOf(program, path string, content []byte) (Manifest, error) {
 			return fromContainer(c, args[1:], pod.Spec.Volumes)
 		}
 	}
-	return Manifest{}, fmt.Errorf("no container of the pod has the command %s; note that Pebbledash's image has no shell", program)
+	return Manifest{}, fmt.Errorf("%w %s; note that Pebbledash's image has no shell", ErrNoContainer, program)
 }
 
 func fromContainer(c corev1.Container, args []string, volumes []corev1.Volume) (Manifest, error) {
@@ -59,7 +67,7 @@ func fromContainer(c corev1.Container, args []string, volumes []corev1.Volume) (
 		}
 		value := strings.NewReplacer(variables...).Replace(e.Value)
 		variables = append(variables, "$("+e.Name+")", value)
-		if strings.HasPrefix(e.Name, "ETCD_") {
+		if IsSetting(e.Name) {
 			m.Environ = append(m.Environ, e.Name+"="+value)
 		}
 	}

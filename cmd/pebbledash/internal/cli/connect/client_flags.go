@@ -25,12 +25,14 @@ import (
 
 // ClientFlags are etcdctl's flags for endpoints and credentials.
 type ClientFlags struct {
-	Endpoints             []string
-	caCert, cert, key     string
-	serverName            string
-	insecureSkipTLSVerify bool
-	user, password        string
-	dialTimeout           time.Duration
+	Access
+	// Target is the server that Config looks for on this machine, if no endpoint is named.
+	Target Target
+	// IsLocal is set if the endpoints come from the settings of a server on this machine.
+	IsLocal bool
+
+	user, password string
+	dialTimeout    time.Duration
 }
 
 // ClientEnv is the prefix of etcdctl's environment variables.
@@ -39,12 +41,13 @@ const ClientEnv = "ETCDCTL_"
 // Add registers the flags.
 func (f *ClientFlags) Add(to *pflag.FlagSet) {
 	fs := pflag.NewFlagSet("", pflag.ContinueOnError)
-	options.ListVar(fs, &f.Endpoints, "endpoints", []string{"127.0.0.1:2379"}, "Endpoints of members, comma-separated. The first one that answers is used.")
-	fs.StringVar(&f.caCert, "cacert", "", "Certificate authorities that verify the server.")
-	fs.StringVar(&f.cert, "cert", "", "Client certificate.")
-	fs.StringVar(&f.key, "key", "", "Key of --cert.")
-	fs.StringVar(&f.serverName, "tls-server-name", "", "Name in the server's certificate, if it differs from the endpoint's.")
-	fs.BoolVar(&f.insecureSkipTLSVerify, "insecure-skip-tls-verify", false, "Do not verify the server's certificate. For tests only.")
+	options.ListVar(fs, &f.Endpoints, "endpoints", []string{"127.0.0.1:2379"}, "Endpoints of members, comma-separated. The first one that answers is used. "+
+		"Without the flag, the command looks for a server on this machine, and for its certificates.")
+	fs.StringVar(&f.CAFile, "cacert", "", "Certificate authorities that verify the server.")
+	fs.StringVar(&f.CertFile, "cert", "", "Client certificate.")
+	fs.StringVar(&f.KeyFile, "key", "", "Key of --cert.")
+	fs.StringVar(&f.ServerName, "tls-server-name", "", "Name in the server's certificate, if it differs from the endpoint's.")
+	fs.BoolVar(&f.SkipsVerify, "insecure-skip-tls-verify", false, "Do not verify the server's certificate. For tests only.")
 	fs.StringVar(&f.user, "user", "", "User, as name[:password]. Prompts for the password if none is given.")
 	fs.StringVar(&f.password, "password", "", "Password of --user, unless it is given as name:password.")
 	fs.DurationVar(&f.dialTimeout, "dial-timeout", 5*time.Second, "Timeout for connecting to an endpoint. Without the flag, "+
@@ -76,7 +79,8 @@ func clientFlagsFromEnv(flags *pflag.FlagSet, environ []string) error {
 	return errors.Join(errs...)
 }
 
-// Config returns the configuration that the flags and the ETCDCTL_ variables describe. It may prompt for a password.
+// Config returns the configuration that the flags and the ETCDCTL_ variables describe. Where they say nothing, the
+// member on this machine counts, and Config says so on standard error. It may prompt for a password.
 func (f *ClientFlags) Config(cmd *cobra.Command, environ []string) (dial.Config, error) {
 	if err := clientFlagsFromEnv(cmd.Flags(), environ); err != nil {
 		return dial.Config{}, err
@@ -87,8 +91,18 @@ func (f *ClientFlags) Config(cmd *cobra.Command, environ []string) (dial.Config,
 	if inEnv, _ := subcommand.LookupEnv(environ, ClientEnv+"PASSWORD"); f.user == "" && f.password != "" && f.password != inEnv {
 		return dial.Config{}, subcommand.UsageError{Err: errors.New("--password needs --user")}
 	}
-	cfg := dial.Config{Endpoints: f.Endpoints, DialTimeout: f.dialTimeout, TimeoutCoversLookup: cmd.Flags().Changed("dial-timeout")}
 	var err error
+	switch {
+	case f.IsLocal:
+	case cmd.Flags().Changed("endpoints"):
+		err = f.AddLocalCertificates(cmd)
+	default:
+		err = f.useLocal(cmd)
+	}
+	if err != nil {
+		return dial.Config{}, err
+	}
+	cfg := dial.Config{Endpoints: f.Endpoints, DialTimeout: f.dialTimeout, TimeoutCoversLookup: cmd.Flags().Changed("dial-timeout")}
 	if cfg.TLS, err = f.TLS(); err != nil {
 		return cfg, err
 	}
@@ -124,18 +138,18 @@ func (f *ClientFlags) Config(cmd *cobra.Command, environ []string) (dial.Config,
 
 // TLS returns the TLS configuration that the flags describe, or nil if no TLS flag is set.
 func (f *ClientFlags) TLS() (*tls.Config, error) {
-	if (f.cert == "") != (f.key == "") {
+	if (f.CertFile == "") != (f.KeyFile == "") {
 		return nil, subcommand.UsageError{Err: errors.New("--cert and --key must be set together")}
 	}
-	if f.caCert == "" && f.cert == "" && f.serverName == "" && !f.insecureSkipTLSVerify {
+	if !f.hasTLS() {
 		return nil, nil
 	}
-	cfg, err := pemfile.LoadClientTLS("", f.caCert, f.cert, f.key)
+	cfg, err := pemfile.LoadClientTLS("", f.CAFile, f.CertFile, f.KeyFile)
 	if err != nil {
 		return nil, err
 	}
-	cfg.ServerName = f.serverName
-	cfg.InsecureSkipVerify = f.insecureSkipTLSVerify
+	cfg.ServerName = f.ServerName
+	cfg.InsecureSkipVerify = f.SkipsVerify
 	return cfg, nil
 }
 
@@ -144,13 +158,14 @@ const ClientFlagNames = " endpoints cacert cert key tls-server-name insecure-ski
 
 // DefaultTo takes the endpoints and certificates from a member's configuration, unless flags have set them.
 func (f *ClientFlags) DefaultTo(cmd *cobra.Command, c *options.CompletedConfig, m preflight.Manifest) {
+	f.IsLocal = true
 	if !cmd.Flags().Changed("endpoints") {
 		f.Endpoints = options.Strings(c.AdvertiseClientURLs)
 	}
-	f.caCert = cmp.Or(f.caCert, m.HostPath(c.TLS.TrustedCAFile))
-	if f.cert == "" && f.key == "" {
-		f.cert = m.HostPath(cmp.Or(c.TLS.DialCertFile, c.TLS.CertFile))
-		f.key = m.HostPath(cmp.Or(c.TLS.DialKeyFile, c.TLS.KeyFile))
+	f.CAFile = cmp.Or(f.CAFile, m.HostPath(c.TLS.TrustedCAFile))
+	if f.CertFile == "" && f.KeyFile == "" {
+		f.CertFile = m.HostPath(cmp.Or(c.TLS.DialCertFile, c.TLS.CertFile))
+		f.KeyFile = m.HostPath(cmp.Or(c.TLS.DialKeyFile, c.TLS.KeyFile))
 	}
 }
 

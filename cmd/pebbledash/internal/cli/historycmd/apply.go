@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 	"k8s.io/client-go/dynamic"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/connect"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/display"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/undo"
@@ -60,6 +61,8 @@ the cluster. A PersistentVolumeClaim is restored only together with its volume.`
 		if u.config.Client, err = dynamic.NewForConfig(kube); err != nil {
 			return err
 		}
+		// The undo checks that the local member holds the kubeconfig's cluster.
+		u.flags.readsLocally = u.flags.usesAPIServer() && connect.HasLocalHistory(cmd) && lacksAPI(cmd.Context(), kube)
 		if u.history, err = u.flags.open(cmd, *at, "", u.targets); err != nil {
 			return err
 		}

@@ -37,6 +37,8 @@ type historyFlags struct {
 	decrypter     Decrypter
 	// isWriting is set for a command that changes what it selects.
 	isWriting bool
+	// readsLocally is set if the command reads from the member on this machine, although it has a kubeconfig.
+	readsLocally bool
 	// acceptsUnknown is set if the command itself deals with resources and namespaces that the history lacks.
 	acceptsUnknown bool
 	// args are the arguments of [historyFlags.targets].
@@ -86,7 +88,7 @@ func (f *historyFlags) usesAPIServer() bool {
 	isSet := func(e string) bool {
 		return strings.HasPrefix(e, connect.ClientEnv+"ENDPOINTS=") && !strings.HasSuffix(e, "=")
 	}
-	if f.set.Lookup("kubeconfig") == nil || f.set.Changed("endpoints") || slices.ContainsFunc(f.environ, isSet) {
+	if f.readsLocally || f.set.Lookup("kubeconfig") == nil || f.set.Changed("endpoints") || slices.ContainsFunc(f.environ, isSet) {
 		return false
 	}
 	return f.kube.kubeconfig != "" || f.kube.context != "" || slices.Contains(f.environ, PluginEnv)

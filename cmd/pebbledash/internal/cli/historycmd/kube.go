@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
+	"os"
 	"regexp"
 	"strconv"
 	"strings"
@@ -20,6 +22,7 @@ import (
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/connect"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
@@ -30,10 +33,10 @@ import (
 // kubeFlags holds the --kubeconfig and --context flags, which work as in kubectl.
 type kubeFlags struct{ kubeconfig, context string }
 
-func (f *kubeFlags) add(fs *pflag.FlagSet) {
-	fs.StringVar(&f.kubeconfig, "kubeconfig", "", "Path to the kubeconfig file for connecting to kube-apiserver. "+
-		"Defaults to $KUBECONFIG or ~/.kube/config, as in kubectl.")
-	fs.StringVar(&f.context, "context", "", "Context of the kubeconfig. Empty for the current one.")
+func (f *kubeFlags) add(flags *pflag.FlagSet) {
+	flags.StringVar(&f.kubeconfig, "kubeconfig", "", "Path to the kubeconfig file for connecting to kube-apiserver. "+
+		"Defaults to $KUBECONFIG or ~/.kube/config, as in kubectl, and then to kubeadm's admin.conf.")
+	flags.StringVar(&f.context, "context", "", "Context of the kubeconfig. Empty for the current one.")
 }
 
 func (f *kubeFlags) load() clientcmd.ClientConfig {
@@ -64,6 +67,14 @@ func (f *kubeFlags) namespace() (string, error) {
 // config returns the configuration of a client for kube-apiserver.
 func (f *kubeFlags) config(warnings io.Writer) (*rest.Config, error) {
 	config, err := f.load().ClientConfig()
+	if clientcmd.IsEmptyConfig(err) && f.kubeconfig == "" && os.Getenv(clientcmd.RecommendedConfigPathEnvVar) == "" {
+		if _, readErr := connect.ReadTrusted(connect.AdminKubeconfig); readErr == nil {
+			fmt.Fprintln(warnings, "note: using the kubeconfig", connect.AdminKubeconfig)
+			config, err = (&kubeFlags{kubeconfig: connect.AdminKubeconfig, context: f.context}).load().ClientConfig()
+		} else if !errors.Is(readErr, fs.ErrNotExist) {
+			return nil, fmt.Errorf("cannot use kubeadm's kubeconfig: %w; or set $KUBECONFIG", readErr)
+		}
+	}
 	if clientcmd.IsEmptyConfig(err) {
 		return nil, errors.New("this command needs kube-apiserver, but no kubeconfig was found: set --kubeconfig or " +
 			"$KUBECONFIG.\nTo print the old objects without kube-apiserver, run \"pebbledash history manifests\" " +
@@ -75,6 +86,12 @@ func (f *kubeFlags) config(warnings io.Writer) (*rest.Config, error) {
 	config.QPS = -1 // Disable the client's rate limit, because kube-apiserver does its own fair queuing.
 	config.WarningHandler = rest.NewWarningWriter(warnings, rest.WarningWriterOptions{Deduplicate: true})
 	return config, nil
+}
+
+// lacksAPI reports whether kube-apiserver says that the operators' API is not registered.
+func lacksAPI(ctx context.Context, config *rest.Config) bool {
+	k, err := newKubeHistory(config, "")
+	return err == nil && apierrors.IsNotFound(k.client.Get().AbsPath("/apis", v1alpha1.GroupVersion.String()).Do(ctx).Error())
 }
 
 // kubeHistory reads versions from the operators' API through kube-apiserver.
@@ -102,7 +119,8 @@ func (k *kubeHistory) list(ctx context.Context, namespace string, options metav1
 	err = k.client.Get().NamespaceIfScoped(namespace, namespace != "").Resource("objectversions").VersionedParams(&options, k.params).Do(ctx).Into(&list)
 	if apierrors.IsNotFound(err) || (apierrors.IsServiceUnavailable(err) && !apierrors.HasStatusCause(err, v1alpha1.CauseMemberCorrupt)) {
 		err = fmt.Errorf("kube-apiserver cannot reach Pebbledash's aggregated API; register that API as "+
-			"described in manifests/operators/README.md, or set --endpoints to ask members directly: %w", err)
+			"described in manifests/operators/README.md, or set --endpoints to ask members directly "+
+			"(on a member's machine, leave out --kubeconfig and --context): %w", err)
 	}
 	return list, err
 }
