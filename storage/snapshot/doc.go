@@ -15,7 +15,7 @@
 //	content.go      the checksums that members compare in a conversion
 //	quotas.go       the stored quotas of control planes, which etcd does not have
 //	status.go       the result of "snapshot status"
-//	packed.go       unpacks a zip or gzip file
+//	packed.go       unpacks archives and compressed files
 //	readahead_*.go  asks the kernel to read ahead
 //
 // # The buckets

@@ -52,7 +52,7 @@ func Open(ctx context.Context, path string, skipHash bool) (*File, error) {
 	}
 	if !hashed && !skipHash {
 		return nil, fmt.Errorf("%s has no hash at its end: the file is truncated, or was copied from etcd's data "+
-			"directory; to accept a copy from a stopped etcd, use --skip-hash-check", path)
+			"directory; to accept a copy from a stopped etcd, use --skip-hash-check", nameOf(path))
 	}
 	if skipHash {
 		if err := checkPages(path, size); err != nil {
@@ -70,9 +70,16 @@ func checkPages(path string, size int64) error {
 	}
 	defer func() { _ = in.Close() }()
 	if err := bolt.Check(in, size); err != nil {
-		return fmt.Errorf("%s: %w: %w", path, ErrDamaged, err)
+		return fmt.Errorf("%s: %w: %w", nameOf(path), ErrDamaged, err)
 	}
 	return nil
+}
+
+// beginsAsDatabase reports whether a file has bbolt's magic number after the header of its first page.
+func beginsAsDatabase(in io.ReaderAt) bool {
+	magic := make([]byte, 4)
+	_, err := in.ReadAt(magic, 16)
+	return err == nil && binary.NativeEndian.Uint32(magic) == 0xED0CDAED
 }
 
 // checkHash returns a file's size and whether it ends with a checksum. It verifies the checksum unless skip is set.
@@ -88,7 +95,10 @@ func checkHash(ctx context.Context, path string, skip bool) (size int64, hashed 
 	}
 	size = info.Size()
 	if !info.Mode().IsRegular() || size == 0 {
-		return 0, false, fmt.Errorf("%s: %w: the file is empty, or not a regular file", path, ErrDamaged)
+		return 0, false, fmt.Errorf("%s: %w: the file is empty, or not a regular file", nameOf(path), ErrDamaged)
+	}
+	if !hasHash(size) && !skip && !beginsAsDatabase(in) {
+		return 0, false, fmt.Errorf("%s: %w: it does not begin as one; if it is packed or encrypted, give the file that it holds", nameOf(path), ErrDamaged)
 	}
 	if !hasHash(size) || skip {
 		return size, hasHash(size), nil
@@ -104,7 +114,7 @@ func checkHash(ctx context.Context, path string, skip bool) (size int64, hashed 
 	if got := sum.Sum(nil); !bytes.Equal(got, want) {
 		return 0, false, fmt.Errorf("%s: %w: got hash %x, want %x; copy the file again, or take a new snapshot; "+
 			"if a tool such as \"etcdutl hashkv\" has modified the file, "+
-			"use \"pebbledash snapshot restore --skip-hash-check\"", path, ErrDamaged, got, want)
+			"use \"pebbledash snapshot restore --skip-hash-check\"", nameOf(path), ErrDamaged, got, want)
 	}
 	return size, true, nil
 }
@@ -130,7 +140,7 @@ func openPages(path string, size int64) (f *File, err error) {
 	})
 	if errors.Is(err, bolterrors.ErrTimeout) {
 		return nil, fmt.Errorf("another process has locked %s; "+
-			"to take a snapshot of a running etcd, use \"etcdctl snapshot save\"", path)
+			"to take a snapshot of a running etcd, use \"etcdctl snapshot save\"", nameOf(path))
 	}
 	if err != nil && f != nil {
 		_ = f.Close()
@@ -147,11 +157,11 @@ func guard(path string, fn func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if p := recover(); p != nil {
-			err = fmt.Errorf("%s: %w: %v", path, ErrDamaged, p)
+			err = fmt.Errorf("%s: %w: %v", nameOf(path), ErrDamaged, p)
 		}
 	}()
 	if err := fn(); err != nil {
-		return fmt.Errorf("%s: %w: %w", path, ErrDamaged, err)
+		return fmt.Errorf("%s: %w: %w", nameOf(path), ErrDamaged, err)
 	}
 	return nil
 }

@@ -84,7 +84,7 @@ func newSnapshotRestore(version string) *cobra.Command {
 	cmd := subcommand.New("restore <filename>", "Create a data directory for a member of a new cluster from a snapshot")
 	cmd.Long = `Creates a data directory for a member of a new cluster from a snapshot file. Use
 "etcdctl snapshot save" to take the snapshot from etcd or Pebbledash. The file may
-be a .zip or .gz.
+be a .zip, .tar, .gz, .zst or .bz2, or a compressed .tar.
 
 The new cluster has the snapshot's keys (with their revisions), leases, users and
 roles. If the cluster has several members, restore each member from the same file,
