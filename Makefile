@@ -245,9 +245,11 @@ soak: build
 
 # Benchmarks
 
-KUBEMARK = exec benchmarks/kubemark/run.sh $(KUBELET:%=-kubelet=%) $(NODES:%=-nodes=%) $(PODS:%=-pods=%) $(MEMBERS:%=-members=%) \
-	$(STORE:%=-store=%) $(DISK_IOPS:%=-disk-iops=%) $(DISK_MB:%=-disk-mb=%) $(SCENARIOS:%=-scenarios=%) $(NAME:%=-name=%) \
-	$(MIRROR:%=-mirror=%)
+# option passes a variable that is set as one word, even if it has blanks.
+option = $(if $(strip $($2)),'-$1=$(subst ','\'',$(strip $($2)))')
+KUBEMARK = exec benchmarks/kubemark/run.sh $(call option,kubelet,KUBELET) $(call option,nodes,NODES) $(call option,pods,PODS) \
+	$(call option,members,MEMBERS) $(call option,store,STORE) $(call option,disk-iops,DISK_IOPS) $(call option,disk-mb,DISK_MB) \
+	$(call option,scenarios,SCENARIOS) $(call option,name,NAME) $(call option,mirror,MIRROR)
 try: ## Kubernetes with simulated nodes, for your kubectl (STORE= NODES= MEMBERS= MIRROR=1)
 	@$(KUBEMARK) -try $(ARGS)
 kubemark: ## a load test of Kubernetes on it and on etcd (KUBELET=kwok SCENARIOS=all STORE=all NODES= PODS= MEMBERS=)

@@ -11,6 +11,7 @@
 //
 //	main.go          the network namespace, the order of turns, and the saving of reports
 //	plan.go          flags and their defaults
+//	plan_values.go   their values, as people type them
 //	plan_check.go    their checks
 //	turn.go          one run of the load on one store: its phases, its readings of counters, and its result
 //	cluster.go       start and stop of the control plane and the nodes; waits until they are ready

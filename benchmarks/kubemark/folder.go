@@ -13,6 +13,9 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/flock"
 )
 
+// markName is the empty file by which the folder of a run is known.
+const markName = ".kubemark"
+
 // claimFolder creates the folder of a run. The folder is locked until the result is closed, or the process ends.
 func claimFolder(dir string) (*flock.Lock, error) {
 	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
@@ -25,14 +28,25 @@ func claimFolder(dir string) (*flock.Lock, error) {
 	}
 	lock, err := flock.Open(dir, os.O_RDONLY, flock.Exclusive)
 	if errors.Is(err, fs.ErrPermission) {
-		return nil, fmt.Errorf("%s belongs to a run as root; add NAME=other to the make command, or, if that run has ended:\n\n%s",
-			dir, removal(dir, "sudo "))
+		return nil, fmt.Errorf("%s exists, and you cannot read it; add NAME=other to the make command, or SUDO=1 if a run as root has left it", dir)
 	}
 	if errors.Is(err, flock.ErrLocked) {
 		return nil, fmt.Errorf("another run is using %s; end it with Ctrl-C, or add NAME=other to the make command", dir)
 	}
-	if err != nil || !isOld {
-		return lock, err // The lock only improves a message, so a file system without locks will do.
+	if err != nil {
+		return nil, err
+	}
+	// The lock only improves a message, so a file system without locks will do.
+	mark := filepath.Join(dir, markName)
+	if !isOld {
+		if err := os.WriteFile(mark, nil, 0o600); err != nil {
+			return nil, errors.Join(err, lock.Close(), os.Remove(dir))
+		}
+		return lock, nil
+	}
+	if _, err := os.Lstat(mark); err != nil {
+		err = fmt.Errorf("%s exists, and is not known as the folder of a run; add NAME=other to the make command, or choose another -dir", dir)
+		return nil, errors.Join(err, lock.Close())
 	}
 	sudo := ""
 	if os.Getenv("SUDO_USER") != "" {

@@ -19,3 +19,9 @@ func TestTakenFolderNamesRemedy(t *testing.T) {
 	_, err = claimFolder(dir)
 	require.ErrorContains(t, err, "rm -r "+shellQuote(dir))
 }
+
+func TestForeignFolderIsNotToBeDeleted(t *testing.T) {
+	_, err := claimFolder(t.TempDir())
+	require.ErrorContains(t, err, "NAME=other")
+	require.NotContains(t, err.Error(), "rm -r")
+}

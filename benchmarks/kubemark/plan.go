@@ -75,7 +75,7 @@ func parse(args []string, processors int) (*plan, error) {
 		return err
 	})
 	f.BoolVar(&p.listsMissing, "missing", false, "only print the programs that this run needs and that -bin does not name")
-	stores := f.String("store", "", "a list of pebbledash, etcd, etcd+mirror, etcd-overrides (split etcds), released (Pebbledash's last release) and external;\n"+
+	stores := listFlag(f, "store", "a list of pebbledash, etcd, etcd+mirror, etcd-overrides (split etcds), released (Pebbledash's last release) and external;\n"+
 		"both means pebbledash,etcd, and all adds etcd-overrides (default both; with -ordinary also released; external with -endpoints)")
 	f.StringVar(&p.external.endpoints, "endpoints", "", "the URLs of a running store, which -store calls external")
 	f.StringVar(&p.external.caFile, "cacert", "", "the CA certificate for -endpoints")
@@ -89,7 +89,7 @@ func parse(args []string, processors int) (*plan, error) {
 	f.Float64Var(&p.growth, "growth", 2, "multiplies the load in each step of -search")
 	f.IntVar(&p.maxNodes, "max-nodes", maxKwokNodes, "the nodes at which -search ends")
 	f.Float64Var(&p.maxRate, "max-rate", 2000, "the new pods a second at which -search ends")
-	chosen := f.String("scenarios", "", "all, or a list of "+strings.Join(scenarioNames(), ", "))
+	chosen := listFlag(f, "scenarios", "all, or a list of "+strings.Join(scenarioNames(), ", "))
 	f.IntVar(&p.diskMB, "disk-mb", 0, "megabytes that each member's disk writes per second; with -scenarios only in slow-disk and the storms (default 5 there)")
 	f.IntVar(&p.diskWrites, "disk-iops", 0, "writes that each member's disk takes per second; with -scenarios only in slow-disk (default 100 there)")
 	f.Float64Var(&p.load, "load", min(float64(processors)/fullLoadProcessors, 1), "multiplies the rates of calls; the default follows the number of processors")
@@ -107,7 +107,7 @@ func parse(args []string, processors int) (*plan, error) {
 	f.StringVar(&p.commit, "commit", "unknown", "the commit to record in the results")
 	f.BoolVar(&p.keep, "keep", false, "keep logs and data")
 	f.IntVar(&p.owner, "owner", -1, "the ID of the user who gets the files of a run as root")
-	if err := f.Parse(args); err != nil {
+	if err := parseTyped(f, args); err != nil {
 		return nil, err
 	}
 	if f.NArg() > 0 {

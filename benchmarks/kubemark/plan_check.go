@@ -61,6 +61,8 @@ func (p *plan) check() error {
 	switch {
 	case p.load < 0.01 || p.load > 10:
 		return errors.New("-load must be between 0.01 and 10")
+	case p.name != filepath.Base(p.name) || !filepath.IsLocal(p.name) || p.name == ".":
+		return fmt.Errorf("-name=%s must be the name of a folder, and no path; -dir sets its place", p.name)
 	case p.kubelet != kubeletHollow && !p.usesKwok():
 		return errors.New("-kubelet must be hollow or kwok")
 	case p.steady < 0 || p.watchers < 0:

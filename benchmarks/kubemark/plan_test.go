@@ -3,8 +3,10 @@
 package main
 
 import (
+	"os/exec"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -94,4 +96,27 @@ func TestRefusedFlags(t *testing.T) {
 		_, err := parse(strings.Fields(c[0]), 2)
 		require.ErrorContains(t, err, c[1], c[0])
 	}
+}
+
+func TestTypedValues(t *testing.T) {
+	p, err := parse([]string{"-store=pebbledash, etcd", "-store=released", "-scenarios=slow-disk, runaway", "-for=5min", "-nodes=010"}, 2)
+	require.NoError(t, err)
+	require.Equal(t, []string{storePebbledash, storeEtcd, storeReleased}, p.stores)
+	require.Len(t, p.scenarios, 3)
+	require.Equal(t, 5*time.Minute, p.steady)
+	require.Equal(t, 10, p.nodes)
+	for arg, want := range map[string]string{
+		"-nodes=5k": "whole number", "-disk-mb=125M": "without a unit", "-mirror=yes": "1 for yes", "-load=NaN": "write a number",
+		"-for=5": "not a duration", "-dir=~/disk": "$HOME", "-bin=etcd=~/etcd": "$HOME", "-name=../etcd": "no path",
+		"-store=pebbledash etcd": "unknown or repeated store", "etcd": "unexpected argument",
+	} {
+		_, err := parse([]string{arg}, 2)
+		require.ErrorContains(t, err, want, arg)
+	}
+}
+
+func TestMakeKeepsListsWhole(t *testing.T) {
+	out, err := exec.CommandContext(t.Context(), "make", "-n", "-C", "../..", "kubemark", "STORE=pebbledash, etcd").CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	require.Contains(t, string(out), "'-store=pebbledash, etcd'")
 }
