@@ -108,3 +108,18 @@ spec:
   privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Always}
   usages: [digital signature, client auth]
   issuerRef: {name: pebbledash-ca, kind: Issuer, group: cert-manager.io}
+---
+# The certificate of the commands in the members' pods. With users enabled, they need to be root.
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: pebbledash-admin
+  namespace: pebbledash
+spec:
+  secretName: pebbledash-admin
+  commonName: root
+  duration: 2160h
+  renewBefore: 720h
+  privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Always}
+  usages: [digital signature, client auth]
+  issuerRef: {name: pebbledash-ca, kind: Issuer, group: cert-manager.io}

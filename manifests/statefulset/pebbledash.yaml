@@ -163,11 +163,15 @@ spec:
             - {name: data, mountPath: /var/lib/pebbledash}
             - {name: server, mountPath: /etc/pebbledash/server, readOnly: true}
             - {name: peer, mountPath: /etc/pebbledash/peer, readOnly: true}
+            # For the commands that "kubectl exec" runs here. The member does not read it.
+            - {name: client, mountPath: /etc/pebbledash/client, readOnly: true}
       volumes:
         - name: server
           secret: {secretName: pebbledash-server, defaultMode: 0440}
         - name: peer
           secret: {secretName: pebbledash-peer, defaultMode: 0440}
+        - name: client
+          secret: {secretName: pebbledash-admin, defaultMode: 0440, optional: true}
   volumeClaimTemplates:
     - metadata:
         name: data

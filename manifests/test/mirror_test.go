@@ -74,8 +74,8 @@ func TestChartOfMirror(t *testing.T) {
 	c := spec.Containers[0]
 	require.Equal(t, []string{"mirror", "--from=https://a:2379,https://b:2379"}, c.Args[:2])
 	require.NotContains(t, strings.Join(c.Args, " "), "--quota-backend-bytes")
-	require.Equal(t, "ca", spec.Volumes[2].Secret.SecretName)
-	require.Equal(t, "client", spec.Volumes[3].Secret.SecretName)
+	require.Equal(t, "ca", spec.Volumes[3].Secret.SecretName)
+	require.Equal(t, "client", spec.Volumes[4].Secret.SecretName)
 
 	// Kubernetes expands only the variables that come earlier in the list.
 	user := c.Env[len(c.Env)-1]

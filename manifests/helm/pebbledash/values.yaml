@@ -60,8 +60,8 @@ tls:
     peer: ""
     # The client certificate of backup.follow. Its ca.crt verifies the members.
     backup: ""
-    # The client certificate that removes members; with users enabled, that of root. Default: backup, or
-    # else server, which must then be valid for clients too.
+    # The client certificate that removes members, and that commands in the members' pods use; with users
+    # enabled, that of root. Default: backup, or else server, which must then be valid for clients too.
     admin: ""
 
 podDisruptionBudget:

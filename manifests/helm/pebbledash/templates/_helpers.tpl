@@ -126,6 +126,15 @@ spec:
 {{- end -}}
 {{- end }}
 
+{{/* The Secret of the administrator's client certificate. */}}
+{{- define "pebbledash.adminSecret" -}}
+{{- if eq .Values.tls.source "secrets" -}}
+{{ coalesce .Values.tls.secrets.admin .Values.tls.secrets.backup .Values.tls.secrets.server | quote }}
+{{- else -}}
+{{ print (include "pebbledash.name" .) "-admin" | quote }}
+{{- end -}}
+{{- end }}
+
 {{/* What all pods have in common. */}}
 {{- define "pebbledash.pod" -}}
 automountServiceAccountToken: false

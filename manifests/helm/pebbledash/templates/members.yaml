@@ -71,10 +71,6 @@ data:
   ETCD_INITIAL_CLUSTER_STATE: existing
 {{- end }}
 
-{{- $secret := print $name "-admin" }}
-{{- if eq .Values.tls.source "secrets" }}
-{{- $secret = coalesce .Values.tls.secrets.admin .Values.tls.secrets.backup .Values.tls.secrets.server }}
-{{- end }}
 {{- range $hook := ternary (list "pre-upgrade" "pre-rollback") (list "pre-rollback") (lt $after $before) }}
 ---
 {{ include "pebbledash.job" (list $ "-shrink" $hook) }}
@@ -94,6 +90,6 @@ data:
             - {name: client, mountPath: /etc/pebbledash/client, readOnly: true}
       volumes:
         - name: client
-          secret: {secretName: {{ quote $secret }}, defaultMode: 0440}
+          secret: {secretName: {{ include "pebbledash.adminSecret" $ }}, defaultMode: 0440}
 {{- end }}
 {{- end }}

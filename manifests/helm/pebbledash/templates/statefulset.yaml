@@ -215,6 +215,8 @@ spec:
             - {name: data, mountPath: /var/lib/pebbledash}
             - {name: server, mountPath: /etc/pebbledash/server, readOnly: true}
             - {name: peer, mountPath: /etc/pebbledash/peer, readOnly: true}
+            # For the commands that "kubectl exec" runs here. The member does not read it.
+            - {name: client, mountPath: /etc/pebbledash/client, readOnly: true}
             {{- if $mirror.caSecret }}
             - {name: source-ca, mountPath: /etc/pebbledash/source-ca, readOnly: true}
             {{- end }}
@@ -229,6 +231,8 @@ spec:
           secret: {secretName: {{ include "pebbledash.secret" (list . "server") }}, defaultMode: 0440}
         - name: peer
           secret: {secretName: {{ include "pebbledash.secret" (list . "peer") }}, defaultMode: 0440}
+        - name: client
+          secret: {secretName: {{ include "pebbledash.adminSecret" . }}, defaultMode: 0440, optional: true}
         {{- if $at }}
         {{- include "pebbledash.repository.volumes" $source | indent 8 }}
         {{- else if $snapshot.path }}
