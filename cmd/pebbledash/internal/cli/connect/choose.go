@@ -105,7 +105,7 @@ func (f *ClientFlags) chooseLocal(cmd *cobra.Command) (*Member, error) {
 			}
 			return true
 		}
-		return m.standing == unused && (f.Target != MirrorOnly || m.IsEarlier || m.err != nil)
+		return m.standing == unused
 	})
 	if denied != nil {
 		fmt.Fprintf(cmd.ErrOrStderr(), "warning: only root can read %s; to reach a server that it describes, run as root, or set --endpoints\n", denied.Origin)
@@ -127,6 +127,10 @@ func (f *ClientFlags) chooseLocal(cmd *cobra.Command) (*Member, error) {
 // useLocal fills in the endpoint of the local server and its certificates, if there is one.
 func (f *ClientFlags) useLocal(cmd *cobra.Command) error {
 	m, err := f.chooseLocal(cmd)
+	if m == nil && err == nil && f.Target == MirrorOnly && !f.hasTLS() {
+		// A mirror that the command cannot see may still run with the default flags.
+		return f.addCertificatesOf(cmd, func(m *Member) bool { return m.Kind == KindMirror })
+	}
 	if m == nil {
 		return err
 	}
@@ -154,6 +158,10 @@ func (m *Member) announce(cmd *cobra.Command, a *Access) {
 
 // AddLocalCertificates fills in the certificates that a lacks, if all its endpoints belong to one server on this machine.
 func (a *Access) AddLocalCertificates(cmd *cobra.Command) error {
+	return a.addCertificatesOf(cmd, func(m *Member) bool { return m.standing != unused || m.IsEarlier })
+}
+
+func (a *Access) addCertificatesOf(cmd *cobra.Command, isCandidate func(*Member) bool) error {
 	if len(a.Endpoints) == 0 || (a.CertFile != "" && (a.CAFile != "" || a.SkipsVerify)) || strings.HasPrefix(a.Endpoints[0], "http://") {
 		return nil
 	}
@@ -170,7 +178,7 @@ func (a *Access) AddLocalCertificates(cmd *cobra.Command) error {
 			}
 		}
 		switch {
-		case numOwn == 0 || (m.standing == unused && m.Kind != KindMirror):
+		case numOwn == 0 || !isCandidate(m):
 			continue
 		case numSecure == len(a.Endpoints):
 			before := a.flags()

@@ -172,9 +172,6 @@ func defaultMirror(parse Parser) []*Member {
 	m := &Member{Kind: KindMirror, Origin: "default flags"}
 	m.Manifest.Args = []string{"--data-dir=" + documentedMirrorDir}
 	m.load(parse)
-	if m.standing == unused {
-		m.IsStopped = false // It may have another directory.
-	}
 	if m.err != nil {
 		return nil
 	}

@@ -134,13 +134,10 @@ func (m *Member) load(parse Parser) {
 	if !filepath.IsAbs(dataDir) {
 		return
 	}
-	isLocked, err := isLocked(dataDir)
-	isAbsent := errors.Is(err, fs.ErrNotExist)
+	isLocked, err := hasLockHolder(dataDir)
 	if m.Kind == KindEtcd && err == nil && !member.HoldsEtcd(dataDir) {
 		m.Kind = KindMember
 	}
-	// etcd has no such lock.
-	m.IsStopped = m.Kind != KindEtcd && !isLocked && (err == nil || isAbsent)
 	switch {
 	case m.IsEarlier:
 		m.standing = unused
@@ -149,13 +146,15 @@ func (m *Member) load(parse Parser) {
 	case err == nil:
 		m.standing = max(m.standing, hasData)
 	}
+	// etcd has no such lock. The description of an unused server might have the wrong directory.
+	m.IsStopped = m.Kind != KindEtcd && m.standing != unused && !isLocked && (err == nil || errors.Is(err, fs.ErrNotExist))
 }
 
 // lockName is the file that a member locks while it runs.
 const lockName = "LOCK"
 
-// isLocked reports whether a member runs in a data directory. It takes no lock, which could fail that member's start.
-func isLocked(dataDir string) (bool, error) {
+// hasLockHolder reports whether a member runs in a data directory. It takes no lock, which could fail that member's start.
+func hasLockHolder(dataDir string) (bool, error) {
 	f, err := os.OpenFile(filepath.Join(member.FilesDir(dataDir), lockName), os.O_RDONLY|unix.O_NONBLOCK|unix.O_NOFOLLOW, 0)
 	if err != nil {
 		return false, err
