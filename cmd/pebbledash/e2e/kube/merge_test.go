@@ -155,13 +155,12 @@ func (m *movingIn) followPage(t *testing.T, section string, to *movedStore, vari
 	text, _, _ = strings.Cut(text, "\n## ")
 	blocks := regexp.MustCompile("(?s)```(?:ba)?sh\n(.*?)```").FindAllStringSubmatch(text, -1)
 	require.Len(t, blocks, 2)
-	certs := func(side string) string {
-		return strings.ReplaceAll(strings.Join(m.memberFlags(0)[1:], " "), "--", "--"+side+"-")
-	}
+	certs := strings.Join(m.memberFlags(0)[1:], " ")
+	variables := strings.NewReplacer("--cacert=", "ETCDCTL_CACERT=", "--cert=", "ETCDCTL_CERT=", "--key=", "ETCDCTL_KEY=").Replace(certs)
 	programs := t.TempDir()
 	require.NoError(t, os.Symlink(m.program, filepath.Join(programs, "pebbledash")))
-	setup := fmt.Sprintf("set -eu; PATH='%s':$PATH; from='--from=%s %s --etcd-prefix=%s'; to='--to=%s %s'; %s\n",
-		programs, m.endpoints(clientPort)[0], certs("from"), m.prefix(), to.url, certs("to"), variable)
+	setup := fmt.Sprintf("set -eu; PATH='%s':$PATH; from='--from=%s %s --etcd-prefix=%s'; export ETCDCTL_ENDPOINTS=%s %s; %s\n",
+		programs, m.endpoints(clientPort)[0], strings.ReplaceAll(certs, "--", "--from-"), m.prefix(), to.url, variables, variable)
 	name, _, _ := strings.Cut(variable, "=/")
 	copying := startProcess(t, m.dir, "migrate-"+name, "bash", "-c", "trap 'kill $!; exit 1' TERM; "+setup+blocks[0][1]+"echo copied; wait $!")
 	copying.exitExpected.Store(true)

@@ -201,7 +201,7 @@ func TestPodOfChart(t *testing.T) {
 		m.issue("/etc/pebbledash/"+name+"/tls", serviceUser, "pebbledash-client.pebbledash.svc")
 	}
 	m.makeDataDir("/var/lib/pebbledash", serviceUser)
-	flags := flagsOf(strings.ReplaceAll(pod, "$(POD_NAME)", "pebbledash-0"))
+	flags := flagsOf(strings.NewReplacer("$(POD_NAME)", "pebbledash-0", "$(NAMESPACE)", "pebbledash").Replace(pod))
 	flags = append(flags, "--initial-advertise-peer-urls=https://127.0.0.1:2380", "--initial-cluster=pebbledash-0=https://127.0.0.1:2380",
 		"--advertise-client-urls=https://127.0.0.1:2379", "--console", "--listen-operators-urls=https://0.0.0.0:2393")
 	m.start(m.command(serviceUser, slices.Insert(flags, 0, program)...))
