@@ -67,9 +67,9 @@ func TestKubeadm(t *testing.T) {
 	m.installPackage()
 	flags := m.installKubeadm()
 	stop := m.start(inContainer(m.command(root, append([]string{program}, flags...)...)))
-	require.Equal(t, "note: using member node-1 (/etc/kubernetes/manifests/etcd.yaml): --endpoints=https://127.0.0.1:2379 "+
+	require.Equal(t, "note: using member node-1 (/etc/kubernetes/manifests/etcd.yaml): --endpoints=https://127.0.0.11:2379 "+
 		"--cacert="+pki+"ca.crt --cert="+pki+"healthcheck-client.crt --key="+pki+"healthcheck-client.key\n", m.await(list))
-	for _, line := range []string{"history changes -A", "migrate status", list + " --endpoints=127.0.0.11:2379", "migrate status --to=https://127.0.0.1:2379"} {
+	for _, line := range []string{"history changes -A", "migrate status", list + " --endpoints=127.0.0.1:2379", "migrate status --to=https://127.0.0.1:2379"} {
 		require.Contains(t, m.run(root, line), "healthcheck-client.key", line)
 	}
 	require.Contains(t, m.fail(root, "console"), "has no console; start it with --console")
@@ -118,7 +118,7 @@ func TestMirrorOnKubeadm(t *testing.T) {
 	pod := m.manifest("kubeadm/mirror.yaml")
 	m.write("/etc/kubernetes/manifests/pebbledash-mirror.yaml", pod)
 	m.start(inContainer(m.command(root, append([]string{program, "mirror"}, flagsOf(pod)...)...)))
-	require.Contains(t, m.await("mirror compare"), "pebbledash-mirror.yaml): --endpoints=https://127.0.0.1:2479")
+	require.Contains(t, m.await("mirror compare"), "pebbledash-mirror.yaml): --endpoints=https://127.0.0.11:2479")
 	stopEtcd()
 	require.NoError(t, os.RemoveAll("/var/lib/etcd"))
 	require.Contains(t, m.run(root, "history changes -A"), "using the mirror")

@@ -176,7 +176,7 @@ func (m *machine) await(line string) string {
 	for {
 		stderr, err := m.try(root, line)
 		if err == nil {
-			return stderr
+			return m.run(root, line) // The first one may have looked before the server had started.
 		}
 		require.NoError(m.t, clock.Sleep(m.ctx, clock.Real{}, 200*time.Millisecond), "%s: %s", line, stderr)
 	}
