@@ -1,9 +1,9 @@
 package console
 
 import (
+	"cmp"
 	"fmt"
 	"regexp"
-	"strings"
 	"time"
 
 	"github.com/pebbledash/pebbledash/gateway/operators/checkup"
@@ -43,22 +43,19 @@ func (f finding) Parts() (all []part) {
 // findings returns the cluster's health problems, most urgent first, or a single "good" finding if there are none.
 func findings(c *checkup.Cluster, isAdmin bool) (all []finding) {
 	for _, f := range c.Findings {
-		if f.AdminOnly && !isAdmin {
-			f.Summary = "A control plane or a client needs attention."
-			f.Advice = adminOnlyAdvice
+		if !isAdmin {
+			f = f.Restricted()
 		}
-		if len(f.Members) > 0 {
-			f.Summary = strings.Join(f.Members, ", ") + ": " + f.Summary
-		}
-		all = append(all, finding{string(f.Level), f.Summary, f.Advice})
+		all = append(all, finding{string(f.Level), f.Headline(), f.Advice})
 	}
 	if len(all) == 0 {
-		return []finding{{"good", "All is well.", "Every member is ready and up to date. Disks, certificates and clocks are in order, and there is no alarm."}}
+		well := checkup.AllIsWell()
+		return []finding{{"good", well.Summary, well.Advice}}
 	}
 	return all
 }
 
-const adminOnlyAdvice = "Only administrators see the details."
+const adminOnlyAdvice = checkup.AdminOnlyAdvice
 
 // cell is a table cell that the overview's script updates. Level is its CSS class.
 type cell struct {
@@ -105,25 +102,11 @@ func condition(m *checkup.Member) map[string]cell {
 }
 
 // lastBackup returns the text for the overview's backup tile.
-func lastBackup(c *checkup.Cluster, now time.Time) string {
-	switch {
-	case c.Followed:
-		return "continuous"
-	case c.LastBackup.IsZero():
-		return "none seen"
-	}
-	return checkup.FormatDuration(now.Sub(c.LastBackup)) + " ago"
-}
+func lastBackup(c *checkup.Cluster, now time.Time) string { return c.DescribeBackup(now) }
 
 // lastRehearsal returns the second line of the overview's backup tile.
 func lastRehearsal(c *checkup.Cluster, now time.Time) string {
-	switch {
-	case !c.Rehearsal.Last.IsZero():
-		return "restore rehearsed " + checkup.FormatDuration(max(now.Sub(c.Rehearsal.Last), 0)) + " ago"
-	case c.Followed:
-		return "no restore rehearsed"
-	}
-	return "served by a member"
+	return cmp.Or(c.DescribeRehearsal(now), "served by a member")
 }
 
 func memberName(members []v1alpha1.ClusterMember, id string) string {

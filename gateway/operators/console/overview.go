@@ -124,12 +124,10 @@ func (c *console) loadPlane(r *http.Request, o *overview) error {
 			break
 		}
 		o.State.PlaneQuota = fmt.Sprintf("%v of %s", p.Percent(), bytesize.Binary(p.QuotaBytes))
-		if o.IsTenant = users.Admin(callerOf(r)) != nil; o.IsTenant && p.Percent() >= 80 {
+		o.IsTenant = users.Admin(callerOf(r)) != nil
+		if full, isNearlyFull := checkup.TenantQuotaFinding(p.Prefix, p.Bytes, p.QuotaBytes); isNearlyFull && o.IsTenant {
 			others := slices.DeleteFunc(o.State.Health, func(f finding) bool { return f.Level == "good" || f.Advice == adminOnlyAdvice })
-			o.State.Health = append([]finding{{
-				string(checkup.Warn), fmt.Sprintf("%s has used %v of its quota.", p.Prefix, p.Percent()),
-				"At 100% it can only delete objects and renew leases. Delete objects, or ask for a higher quota. Room returns with the next compaction.",
-			}}, others...)
+			o.State.Health = append([]finding{{string(full.Level), full.Summary, full.Advice}}, others...)
 		}
 	}
 	return err
