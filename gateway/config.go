@@ -13,6 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/admission"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/kvsvc"
+	"github.com/pebbledash/pebbledash/gateway/operators/checkup"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/openfiles"
@@ -96,6 +97,8 @@ type Config struct {
 	Purger Purger
 	// PermitRepair serves the Repairs service. It may be nil.
 	PermitRepair func(ctx context.Context, name string, isDryRun bool) (member.RepairPermit, error)
+	// Checkup serves the Checkup service. It may be nil.
+	Checkup func(ctx context.Context) (*checkup.Status, error)
 	// Mirror is set if the member is a mirror. See [Server.Destination].
 	Mirror Mirror
 	// Authors, if set, returns the users who may have written the version v. The parameter prev is the version that the

@@ -59,6 +59,7 @@ func (s *Server) registerServices() {
 		pb.RegisterLeaseServer(g, lease)
 		pb.RegisterClusterServer(g, &clustersvc.Server{Base: &s.Base, Store: s.store})
 		memberpb.RegisterRepairsServer(g, &clustersvc.RepairsServer{Base: &s.Base, PermitRepair: s.cfg.PermitRepair})
+		memberpb.RegisterCheckupServer(g, &clustersvc.CheckupServer{Base: &s.Base, Checkup: s.cfg.Checkup})
 		pb.RegisterMaintenanceServer(g, maintenance)
 		pb.RegisterAuthServer(g, s.newAuthService())
 		lockpb.RegisterLockServer(g, &locksvc.LockServer{Client: self})

@@ -40,7 +40,7 @@ func commands() (all []*Row) {
 	grows := Row{IsOwn: true, Grows: true}
 	add(Row{}, "", "version", "completion bash")
 	add(Row{}, makeSnapshot, "snapshot status $KEPT/snapshot", "snapshot restore $KEPT/snapshot --data-dir=$NEW")
-	add(fixed, "", "man", "backup keygen $NEW", "members wait ${AT#*=}", "quota list $AT",
+	add(fixed, "", "man", "backup keygen $NEW", "members wait ${AT#*=}", "quota list $AT", "status $AT --wait",
 		"quota set $AT default 64Gi && $PROGRAM quota unset $AT default",
 		"history versions $AT pods/pod-000000 -n ns-0000", "history diff $AT things.example.com/thing-0 -n default --from=$REVISION",
 		"history changes $AT pods -n ns-0003 --from=$REVISION", "history manifests $AT -n default --at=$REVISION")

@@ -46,6 +46,7 @@ func ownForms() forms {
 			{Name: "a text", Grows: true, request: always(&searchpb.FindRequest{Query: "item-777", Limit: 100})},
 			{Name: "a name", Grows: true, request: always(&searchpb.FindRequest{Query: "kind:pods name:pod-000007", Limit: 100})},
 		},
+		memberpb.Checkup_Status_FullMethodName: {{request: always(&memberpb.StatusRequest{})}},
 		memberpb.Repairs_Permit_FullMethodName: refused(&memberpb.PermitRequest{Member: "nobody", DryRun: true}),
 
 		migrationpb.Migration_Status_FullMethodName:       {{request: always(&migrationpb.StatusRequest{})}},

@@ -78,6 +78,7 @@ var files = []protoreflect.FileDescriptor{
 	healthpb.File_grpc_health_v1_health_proto,
 	backuppb.File_gateway_backuppb_backup_proto,
 	historypb.File_gateway_historypb_history_proto,
+	memberpb.File_gateway_memberpb_checkup_proto,
 	memberpb.File_gateway_memberpb_member_proto,
 	migrationpb.File_gateway_migrationpb_migration_proto,
 	searchpb.File_gateway_searchpb_search_proto,

@@ -6,5 +6,5 @@
 // for opening a stream. If a connection fails, an [Advisor] names the TLS flags that the command lacks. gateway/migrate
 // makes its own connections, but uses Login, Within and Advisor.
 //
-// [First] may be called concurrently.
+// [First] and [One] may be called concurrently.
 package dial

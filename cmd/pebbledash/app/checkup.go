@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"github.com/pebbledash/pebbledash/gateway"
+	"github.com/pebbledash/pebbledash/gateway/migrate"
+	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 	"github.com/pebbledash/pebbledash/gateway/operators/checkup"
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
@@ -27,10 +29,51 @@ func (s *memberServer) startCheckup(version string) {
 		MoreFindings: func() []checkup.Finding {
 			return slices.Concat(s.directoryFindings(), s.planeFindings(), s.clientCertFindings(), s.securityFindings(), s.mirrorFindings())
 		},
+		IsServing: s.isServing, PlaneQuotas: s.planeQuotas, Mirror: s.mirrorProgress,
 		Version: version, Gatherer: env.Registry, Logger: env.Logger, Clock: env.Clock,
 	})
 	s.checkup.Store(m)
 	s.background.Go(func() { m.Run(s.lifetime) })
+}
+
+// checkupStatus implements [gateway.Config.Checkup].
+//
+// REQUIRES: the monitor has started.
+func (s *memberServer) checkupStatus(ctx context.Context) (*checkup.Status, error) {
+	return s.checkup.Load().Status(ctx)
+}
+
+func (s *memberServer) isServing() bool {
+	select {
+	case <-s.ready:
+		return s.lifetime.Err() == nil
+	default:
+		return false
+	}
+}
+
+func (s *memberServer) planeQuotas() (all []checkup.Quota) {
+	for _, u := range s.meter.Usage() {
+		if u.QuotaBytes > 0 {
+			all = append(all, checkup.Quota{Kind: checkup.KindPlane, Name: string(u.Prefix), Bytes: u.Bytes, QuotaBytes: u.QuotaBytes})
+		}
+	}
+	return all
+}
+
+// mirrorProgress implements [checkup.Config.Mirror].
+func (s *memberServer) mirrorProgress() *checkup.Mirror {
+	if s.env.mirror == nil {
+		return nil
+	}
+	st := s.env.mirror.Summary()
+	if st.State == migrationpb.StandbyStatus_PROMOTED {
+		return nil
+	}
+	return &checkup.Mirror{
+		Source: st.Source.GetName(), State: migrate.StateName(st.State), LagSeconds: st.LagSeconds,
+		IsBehind: st.State != migrationpb.StandbyStatus_IN_STEP && st.State != migrationpb.StandbyStatus_ENDED,
+	}
 }
 
 // directoryFindings reports what the member has logged about its directories at its start.

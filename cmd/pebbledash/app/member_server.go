@@ -297,6 +297,7 @@ func (s *memberServer) gatewayConfig(ver string, limits *admission.Limiter, toke
 		PermitRepair:          s.member.PermitRepair,
 		Mirror:                env.gatewayMirror(),
 		Search:                s.search.Find,
+		Checkup:               s.checkupStatus,
 		Authors:               s.audit.authors,
 		Admission:             limits,
 		Tokens:                tokens,

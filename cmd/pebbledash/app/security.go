@@ -165,7 +165,7 @@ func (s *memberServer) securityFindings() (all []checkup.Finding) {
 	}
 	for _, reason := range s.env.certs.members.Refusals() {
 		all = append(all, checkup.Finding{
-			Level: checkup.Bad, AdminOnly: true,
+			Level: checkup.Bad, AdminOnly: true, BlocksStop: true,
 			Summary: "Other members will refuse this member's certificate " + reason + ".",
 			Advice:  "Only the connections from before its renewal still work. Replace it before any member restarts.",
 		})

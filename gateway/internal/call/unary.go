@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/request"
+	"github.com/pebbledash/pebbledash/gateway/memberpb"
 )
 
 // Unary does the bookkeeping of a unary call: metrics, tracing, logging and panic recovery.
@@ -97,10 +98,10 @@ func (in *Interceptor) CheckAvailable(req any) error {
 	return nil
 }
 
-// servedByLearner reports whether a learner may serve req. The rule is etcd's.
+// servedByLearner reports whether a learner may serve req. For etcd's methods, the rule is etcd's.
 func servedByLearner(req any) bool {
 	switch r := req.(type) {
-	case *pb.StatusRequest:
+	case *pb.StatusRequest, *memberpb.StatusRequest:
 		return true
 	case *pb.RangeRequest:
 		return r.Serializable

@@ -28,7 +28,7 @@ const root = "../../.."
 var files = []string{
 	"gateway/lockpb/lock.proto", "gateway/electionpb/election.proto", "gateway/migrationpb/migration.proto",
 	"gateway/backuppb/backup.proto", "gateway/historypb/history.proto", "gateway/searchpb/search.proto",
-	"gateway/memberpb/member.proto",
+	"gateway/memberpb/member.proto", "gateway/memberpb/checkup.proto",
 }
 
 var plugins = [][2]string{

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pebbledash/pebbledash/pkg/bytesize"
+	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
@@ -17,6 +19,8 @@ import (
 const (
 	// reportTTL is how long the members' health reports are reused.
 	reportTTL = time.Second
+	// minPause is the least time between two collections of the reports.
+	minPause = 100 * time.Millisecond
 	// askTimeout is how long to wait for another member's health report.
 	askTimeout = readTimeout + 2*time.Second
 	// maxClockOffset is the largest tolerated clock difference, as in etcd.
@@ -38,6 +42,8 @@ type Cluster struct {
 	Followed bool
 	// Rehearsal is the last report of "backup follow" on its trial restores.
 	Rehearsal Rehearsal
+	// isCorrupt is set during a CORRUPT alarm. No member is ready then.
+	isCorrupt bool
 }
 
 // Member describes the health of one member.
@@ -53,6 +59,7 @@ type Member struct {
 	// Behind is a lower bound on the member's lag, in revisions.
 	Behind   int64
 	Findings []Finding
+	info     member.Info
 }
 
 // Level returns the urgency of the member's worst problem on a topic, such as TopicDisk. An empty topic means all
@@ -72,11 +79,31 @@ func (m *Monitor) Cluster(ctx context.Context) *Cluster {
 	m.collectMu.Lock()
 	defer m.collectMu.Unlock()
 	if m.cluster == nil || m.cfg.Clock.Since(m.collectedAt) >= reportTTL {
-		// Other callers share the result, so this caller's cancellation must not interrupt the collection.
-		m.cluster = m.collect(context.WithoutCancel(ctx))
-		m.collectedAt = m.cfg.Clock.Now()
+		m.refreshLocked(ctx)
 	}
 	return m.cluster
+}
+
+// newerCluster is like Cluster, but returns a collection that has begun after the call. An older one could show a member as
+// ready that the caller has just stopped.
+func (m *Monitor) newerCluster(ctx context.Context) (*Cluster, error) {
+	before := m.numCollections.Load()
+	m.collectMu.Lock()
+	defer m.collectMu.Unlock()
+	if m.numCollections.Load() == before {
+		if err := clock.Sleep(ctx, m.cfg.Clock, minPause-min(minPause, m.cfg.Clock.Since(m.collectedAt))); err != nil {
+			return nil, err
+		}
+		m.refreshLocked(ctx)
+	}
+	return m.cluster, nil
+}
+
+func (m *Monitor) refreshLocked(ctx context.Context) {
+	m.numCollections.Add(1)
+	// Other callers share the result, so this caller's cancellation must not interrupt the collection.
+	m.cluster = m.collect(context.WithoutCancel(ctx))
+	m.collectedAt = m.cfg.Clock.Now()
 }
 
 func (m *Monitor) collect(ctx context.Context) *Cluster {
@@ -91,6 +118,7 @@ func (m *Monitor) collect(ctx context.Context) *Cluster {
 	for i, info := range infos {
 		mem := &c.Members[i]
 		mem.ID = info.ID
+		mem.info = info
 		mem.Name = cmp.Or(info.Name, member.FormatID(info.ID))
 		if info.ID == self {
 			wg.Go(func() { mem.Report = m.report(ctx) })
@@ -108,16 +136,18 @@ func (m *Monitor) collect(ctx context.Context) *Cluster {
 			newest = max(newest, mem.Report.Revision)
 		}
 	}
-	c.Findings = slices.Concat(m.alarmFindings(c), m.quotaFindings(), c.checkBackups(m.cfg.Clock.Now()))
+	c.Findings = slices.Concat(m.alarmFindings(c), quotaFindings(m.quotas()), c.checkBackups(m.cfg.Clock.Now()))
 	for i := range c.Members {
 		mem := &c.Members[i]
 		if mem.ID == self {
 			mem.Behind = max(0, newest-closed)
 		}
 		mem.addFindings()
-		c.add(mem)
+		for _, f := range mem.Findings {
+			c.Findings = addFinding(c.Findings, f, mem.Name)
+		}
 	}
-	slices.SortStableFunc(c.Findings, func(a, b Finding) int { return cmp.Compare(a.Level, b.Level) }) // "bad" sorts before "warn"
+	sortFindings(c.Findings)
 	return c
 }
 
@@ -128,9 +158,8 @@ func (m *Monitor) fetchReport(ctx context.Context, other *Member) {
 		return
 	}
 	if !m.cfg.Source.IsConnected(other.ID) {
-		other.markAbsent("not connected", "The member is down, or cannot be reached from this one.",
-			"The cluster works only while a majority of its members is available. Start the member, or check the network. "+
-				"If its data is lost, it repairs itself when it starts.")
+		down := downFinding()
+		other.markAbsent("not connected", down.Summary, down.Advice)
 		return
 	}
 	closed := m.cfg.Source.Closed()
@@ -148,6 +177,16 @@ func (m *Monitor) fetchReport(ctx context.Context, other *Member) {
 	other.ClockOffset = max(0, r.Time.Sub(answered)) + min(0, r.Time.Sub(asked))
 }
 
+func downFinding() Finding {
+	return Finding{
+		Level: Warn, Summary: "The member is down, or cannot be reached from this one.",
+		Advice: "The cluster works only while a majority of its members is available. Start the member, or check the network. " +
+			"If its data is lost, it repairs itself when it starts.",
+	}
+}
+
+const absenceNoAnswer = "no answer"
+
 func (m *Member) markAbsent(reason, summary, advice string) {
 	m.AbsenceReason = reason
 	m.Findings = []Finding{{Level: Warn, Summary: summary, Advice: advice}}
@@ -157,7 +196,7 @@ func (m *Member) markAbsent(reason, summary, advice string) {
 func (m *Member) addFindings() {
 	if m.Report == nil {
 		if m.AbsenceReason == "" {
-			m.markAbsent("no answer", "The member is running, but has not reported its status.",
+			m.markAbsent(absenceNoAnswer, "The member is running, but has not reported its status.",
 				"It may be starting or overloaded, or its disk may be unresponsive. Check its log and its /readyz endpoint.")
 		}
 		return
@@ -182,52 +221,66 @@ func (m *Member) addFindings() {
 	}
 }
 
-// add merges a member's findings into the cluster's findings.
-func (c *Cluster) add(m *Member) {
-	for _, f := range m.Findings {
-		i := slices.IndexFunc(c.Findings, func(other Finding) bool { return other.Summary == f.Summary })
-		if i < 0 {
-			i = len(c.Findings)
-			f.Members = nil
-			c.Findings = append(c.Findings, f)
-		}
-		c.Findings[i].Members = append(c.Findings[i].Members, m.Name)
-	}
-}
-
-// quotaFindings warns of each quota that is nearly used up.
-func (m *Monitor) quotaFindings() (all []Finding) {
-	check := func(used, quota int64, name, advice string) {
-		if quota > 0 && used*100/quota >= fullPercent {
-			all = append(all, Finding{Level: Warn, Summary: fmt.Sprintf("%d%% of %s is used.", min(100, used*100/quota), name), Advice: advice})
-		}
-	}
-	check(m.cfg.Source.Bytes(), m.cfg.QuotaBytes, "the quota",
-		"At 100% the store accepts no new data. Check what is using the space, or raise --quota-backend-bytes.")
+// quotas returns the quota of the store, and then those of the groups that have one.
+func (m *Monitor) quotas() []Quota {
+	all := []Quota{{Kind: KindStore, Bytes: m.cfg.Source.Bytes(), QuotaBytes: max(0, m.cfg.QuotaBytes)}}
 	for _, g := range m.cfg.Source.Groups() {
-		check(g.Bytes, m.cfg.GroupQuotaBytes(g.Name), "the quota of group "+g.Name, "At 100% this group accepts no new data. "+groupQuotaAdvice)
+		if n := m.cfg.GroupQuotaBytes(g.Name); n > 0 {
+			all = append(all, Quota{Kind: KindGroup, Name: g.Name, Bytes: g.Bytes, QuotaBytes: n})
+		}
 	}
 	return all
 }
 
+func describeQuota(bytes int64) string {
+	if bytes == 0 {
+		return "none"
+	}
+	return bytesize.Binary(bytes)
+}
+
+// quotaFindings warns of each quota of the store or of a group that is nearly used up.
+func quotaFindings(quotas []Quota) (all []Finding) {
+	for _, q := range quotas {
+		if q.QuotaBytes == 0 || q.Bytes*100/q.QuotaBytes < fullPercent {
+			continue
+		}
+		name := "the quota"
+		advice := "At 100% the store accepts no new data. Check what is using the space, or raise --quota-backend-bytes."
+		if q.Kind == KindGroup {
+			name = "the quota of group " + q.Name
+			advice = "At 100% this group accepts no new data. " + groupQuotaAdvice
+		}
+		all = append(all, Finding{Level: Warn, Summary: fmt.Sprintf("%d%% of %s is used.", min(100, q.Bytes*100/q.QuotaBytes), name), Advice: advice})
+	}
+	return all
+}
+
+func noSpaceFinding() Finding {
+	return Finding{
+		Level: Bad, Summary: "The store has reached its quota and accepts no new data.",
+		Advice: "Delete keys or raise the quota. Then compact the store, and run \"etcdctl alarm disarm\".",
+	}
+}
+
+const differAdvice = "Delete nothing, and save a snapshot of each running member. Then see \"Members differ\" in docs/operations/emergency.md."
+
+// alarmFindings returns a finding for each alarm. It also sets c.isCorrupt.
 func (m *Monitor) alarmFindings(c *Cluster) (all []Finding) {
 	_, rows, err := m.cfg.Source.Records(alarm.Table)
 	if err != nil {
-		return []Finding{{Level: Bad, Summary: "The alarms cannot be read: " + err.Error() + ".", Advice: "Check this member's log."}}
+		return []Finding{{Level: Bad, BlocksStop: true, Summary: "The alarms cannot be read: " + err.Error() + ".", Advice: "Check this member's log."}}
 	}
 	for _, row := range slices.Sorted(maps.Keys(rows)) {
 		a, ok := alarm.Parse(row)
 		if !ok {
 			continue
 		}
-		f := Finding{
-			Level: Bad, Summary: "The store has reached its quota and accepts no new data.",
-			Advice: "Delete keys or raise the quota. Then compact the store, and run \"etcdctl alarm disarm\".",
-		}
+		f := noSpaceFinding()
 		switch {
 		case a.Kind == alarm.Corrupt && a.Member == 0:
 			f.Summary = "The members' data differs, and no majority agrees."
-			f.Advice = "Delete nothing, and save a snapshot of each running member. Then see \"Members differ\" in docs/operations/emergency.md."
+			f.Advice = differAdvice
 		case a.Kind == alarm.Corrupt:
 			name := member.FormatID(a.Member)
 			if i := slices.IndexFunc(c.Members, func(m Member) bool { return m.ID == a.Member }); i >= 0 {
@@ -236,9 +289,8 @@ func (m *Monitor) alarmFindings(c *Cluster) (all []Finding) {
 			f.Summary = "The data of member " + name + " differs from that of the others."
 			f.Advice = "Remove every member whose data differs, and run \"etcdctl alarm disarm\". Then add them again as new members."
 		}
-		if !slices.ContainsFunc(all, func(other Finding) bool { return other.Summary == f.Summary }) {
-			all = append(all, f)
-		}
+		c.isCorrupt = c.isCorrupt || a.Kind == alarm.Corrupt
+		all = addFinding(all, f)
 	}
 	return all
 }

@@ -61,7 +61,8 @@ const diskAdvice = "Give the member a faster or dedicated disk, and check what e
 // rules mirror the alerts in manifests/monitoring/rules.yaml.
 var rules = []rule{
 	{"pebbledash_member_damaged_databases", 0, 0, Finding{
-		Level: Bad, Topic: TopicDisk, Summary: "A file is damaged.", Advice: "The member's log names the file and the remedy. Check the disk.",
+		Level: Bad, Topic: TopicDisk, BlocksStop: true, Summary: "A file is damaged.",
+		Advice: "The member's log names the file and the remedy. Check the disk.",
 	}},
 	{"pebbledash_member_recent_repairs", 0, 0, Finding{
 		Level: Warn, Topic: TopicDisk, Summary: "In the last 24 hours, the member could not use its data and had to repair itself.",
@@ -270,6 +271,7 @@ func (s *sample) addFindings(r *Report, ago func(time.Duration) *sample) {
 		case left >= certCriticalPeriod:
 			f.Level = Warn
 		case left <= 0:
+			f.BlocksStop = true
 			f.Summary = fmt.Sprintf("The certificate for %s has expired.", c.side)
 			f.Advice = fmt.Sprintf("New connections fail. Replace the certificate in %s or the authority in %s: the log names the file. "+
 				"The member reloads it without a restart.", c.flag, c.caFlag)
@@ -284,22 +286,20 @@ func (s *sample) addDiskLimit(m *dto.Metric, rate string) {
 	}
 }
 
-// addHeldFindings reports the resource whose writes were held back longest since the older sample.
+// addHeldFindings notes the resources whose writes were held back since the older sample. The first one gets a finding.
 func (s *sample) addHeldFindings(r *Report, older *sample) {
-	var resource string
-	var longest float64
 	for labels, seconds := range s.series[heldMetric] {
-		if seconds -= older.series[heldMetric][labels]; seconds > longest {
-			resource = strings.TrimSuffix(labels, ",")
-			longest = seconds
+		if seconds -= older.series[heldMetric][labels]; seconds > 0 {
+			r.Held = append(r.Held, Held{route.KubectlName(strings.TrimSuffix(labels, ",")), seconds})
 		}
 	}
-	if longest < minHeldSeconds {
+	r.Held = longestHeld(r.Held)
+	if len(r.Held) == 0 || r.Held[0].Seconds < minHeldSeconds {
 		return
 	}
 	r.Findings = append(r.Findings, Finding{
 		Level: Warn, AdminOnly: true,
-		Summary: fmt.Sprintf("Writes of the resource %q were held back for %.0f seconds in the last 5 minutes.", route.KubectlName(resource), longest),
+		Summary: fmt.Sprintf("Writes of the resource %q were held back for %.0f seconds in the last 5 minutes.", r.Held[0].Resource, r.Held[0].Seconds),
 		Advice: "They came faster than the cluster can store them, so other resources went first. Slow down their client, " +
 			"or give the members faster disks, links or processors. The member's log names the control plane." + strings.Join(s.diskLimits, ""),
 	})

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -43,7 +44,7 @@ type Source interface {
 	AskReport(ctx context.Context, id uint64) ([]byte, error)
 }
 
-// Config configures a Monitor. All fields except QuotaBytes and MoreFindings are required.
+// Config configures a Monitor. QuotaBytes, MoreFindings, IsServing, PlaneQuotas and Mirror are optional.
 type Config struct {
 	Source Source
 	// Space returns the free and the total bytes of the data directory's file system, or zeros if they are
@@ -55,10 +56,16 @@ type Config struct {
 	GroupQuotaBytes func(group string) int64
 	// MoreFindings returns further problems of this member.
 	MoreFindings func() []Finding
-	Version      string
-	Gatherer     prometheus.Gatherer
-	Logger       *slog.Logger
-	Clock        clock.Clock
+	// IsServing reports whether the member accepts clients.
+	IsServing func() bool
+	// PlaneQuotas returns the control planes that have a quota.
+	PlaneQuotas func() []Quota
+	// Mirror returns nil unless the member is a mirror that has not been promoted.
+	Mirror   func() *Mirror
+	Version  string
+	Gatherer prometheus.Gatherer
+	Logger   *slog.Logger
+	Clock    clock.Clock
 }
 
 // Monitor tracks the health of one member.
@@ -83,6 +90,8 @@ type Monitor struct {
 	// lastRemoval is the time of the latest sample that found a member removed from the cluster.
 	lastRemoval time.Time
 
+	// numCollections counts the collections that have begun. Hold collectMu to change it.
+	numCollections atomic.Uint64
 	// collectMu guards the fields below, and is held while the members' health reports are collected. It is taken
 	// before mu.
 	collectMu   sync.Mutex
@@ -210,58 +219,111 @@ func (m *Monitor) buildReport(ctx context.Context) *Report {
 	// Ignore an error here, because the "disk" health check reports it.
 	r.DiskLeft, r.DiskTotal, _ = m.cfg.Space()
 	r.Findings = diskFindings(r.DiskLeft, r.DiskTotal)
-	m.check(ctx, r)
+	r.IsReady = new(m.check(ctx, r))
+	m.checkGroups(r)
 	if m.cfg.MoreFindings != nil {
 		r.Findings = append(r.Findings, m.cfg.MoreFindings()...)
 	}
 	m.measure(r)
+	status := m.cfg.Source.Status()
+	r.Leader = status.Leader
+	r.Term = status.Term
+	for _, info := range m.cfg.Source.Members() {
+		if info.ID != status.MemberID && m.cfg.Source.IsConnected(info.ID) {
+			r.Reaches = append(r.Reaches, info.ID)
+		}
+	}
+	r.QuotaBytes = m.quotas()[0].QuotaBytes
 	r.Revision = m.cfg.Source.Closed()
 	r.Time = m.cfg.Clock.Now()
 	return r
 }
 
-// check adds a [Finding] for each failing check of /livez and /readyz.
-func (m *Monitor) check(ctx context.Context, r *Report) {
-	const connections = "Check that more than half of the members are running and can reach each other."
+// check adds a [Finding] for each failing check of /livez and /readyz. It reports whether all have passed.
+func (m *Monitor) check(ctx context.Context, r *Report) (isReady bool) {
 	source := m.cfg.Source
-	add := func(level Level, summary, advice string) {
-		r.Findings = append(r.Findings, Finding{Level: level, Summary: summary, Advice: advice})
+	isReady = true
+	fail := func(f Finding) {
+		isReady = false
+		r.Findings = append(r.Findings, f)
 	}
 	if err := source.Alive([]byte("health")); err != nil {
-		add(Bad, "The member cannot read its data: "+err.Error()+".", "Restart it. If that does not help, replace it.")
+		fail(Finding{Level: Bad, Summary: "The member cannot read its data: " + err.Error() + ".", Advice: "Restart it. If that does not help, replace it."})
 	}
 	status := source.Status()
 	if status.IsLearner {
-		add(Warn, "The member is a learner: it does not vote, and kube-apiserver cannot use it.", "Run etcdctl member promote once it has caught up.")
+		fail(learnerFinding())
 	}
 	// If there is no leader, every group fails its check. Report that as one problem, instead of one per group.
 	hasLeader := status.Leader != 0
 	if !hasLeader {
-		add(Bad, "No leader is known, so nothing can be written.", connections)
+		fail(noLeaderFinding())
 	}
 	for _, c := range source.Checks() {
 		switch err := c.Run(ctx); {
 		case err == nil:
+		case c.Name == "disk" && diskLevel(r.DiskLeft, r.DiskTotal) == Bad:
+			isReady = false // diskFindings has already reported the nearly full disk.
 		case c.Name == "disk":
-			// Do not report a nearly full disk here, because diskFindings has already done so.
-			if diskLevel(r.DiskLeft, r.DiskTotal) != Bad {
-				add(Bad, "The disk does not work: "+err.Error()+".", "Check the disk and the kernel's log. If the disk is broken, replace the member.")
-			}
+			fail(Finding{
+				Level: Bad, Summary: "The disk does not work: " + err.Error() + ".",
+				Advice: "Check the disk and the kernel's log. If the disk is broken, replace the member.",
+			})
+		case c.Name == "repair":
+			fail(Finding{Level: Warn, Summary: "The member is being repaired.", Advice: "It reports: " + err.Error() + "."})
 		case status.Leader != 0:
 			hasLeader = false
 			summary := "Watches and reads are blocked"
 			if group, ok := strings.CutPrefix(c.Name, "group_"); ok {
 				summary = "Raft group " + group + " is not ready"
 			}
-			add(Bad, summary+": "+err.Error()+".", connections+" Then look for a slow disk.")
+			fail(Finding{Level: Bad, Summary: summary + ": " + err.Error() + ".", Advice: connectionsAdvice + " Then look for a slow disk."})
 		}
 	}
+	if m.cfg.IsServing != nil && !m.cfg.IsServing() {
+		fail(Finding{Level: Warn, Summary: "The member serves no clients: it is starting or stopping.", Advice: "If this lasts, its log says what it waits for."})
+	}
 	if !hasLeader {
-		return
+		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	if _, err := source.ReadIndex(ctx); err != nil {
-		add(Bad, "A linearizable read was not answered within a second.", connections+" Then look for a slow disk or a lack of CPU.")
+		fail(slowReadFinding())
+	}
+	return isReady
+}
+
+// checkGroups adds a [Finding] while the groups have different members. A group may then lack a voter to spare.
+func (m *Monitor) checkGroups(r *Report) {
+	groups := m.cfg.Source.Groups()
+	if slices.ContainsFunc(groups, func(g member.GroupStatus) bool { return !g.Equal(groups[0].Replicas) }) {
+		r.Findings = append(r.Findings, Finding{
+			Level: Warn, BlocksStop: true, Summary: "A change of the members has not reached all raft groups yet.",
+			Advice: "The leader completes it by itself. If this lasts, check that all members run, and read the leader's log.",
+		})
+	}
+}
+
+const connectionsAdvice = "Check that more than half of the members are running and can reach each other."
+
+func learnerFinding() Finding {
+	return Finding{
+		Level: Warn, Summary: "The member is a learner: it does not vote, and kube-apiserver cannot use it.",
+		Advice: "A member that has joined or is repaired by itself votes once it has caught up. For any other, run etcdctl member promote.",
+	}
+}
+
+func noLeaderFinding() Finding {
+	return Finding{
+		Level: Bad, Summary: "No leader is known, so nothing can be written.",
+		Advice: connectionsAdvice + " If too many are lost for good, see docs/operations/lost-quorum.md.",
+	}
+}
+
+func slowReadFinding() Finding {
+	return Finding{
+		Level: Bad, Summary: "A linearizable read was not answered within a second.",
+		Advice: connectionsAdvice + " Then look for a slow disk or a lack of CPU.",
 	}
 }

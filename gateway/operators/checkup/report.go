@@ -1,7 +1,10 @@
 package checkup
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 )
 
@@ -36,6 +39,56 @@ type Finding struct {
 	Advice string `json:"advice"`
 	// AdminOnly is set if the finding names a control plane or a user, of which other users must not learn.
 	AdminOnly bool `json:"adminOnly,omitempty"`
+	// BlocksStop is set if no member should be stopped now, even if all are ready.
+	BlocksStop bool `json:"blocksStop,omitempty"`
+}
+
+func (f Finding) blocksStop() bool {
+	// The last release does not set BlocksStop.
+	return f.BlocksStop || f.Topic == TopicLag || f.beginsWith("A file is damaged", "Other members will refuse")
+}
+
+func (f Finding) beginsWith(prefixes ...string) bool {
+	return slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(f.Summary, p) })
+}
+
+// addFinding adds a finding of the given members to a list. A finding that several members share appears once.
+func addFinding(all []Finding, f Finding, members ...string) []Finding {
+	i := slices.IndexFunc(all, func(other Finding) bool { return other.Summary == f.Summary })
+	if i < 0 {
+		f.Members = members
+		return append(all, f)
+	}
+	members = slices.Concat(all[i].Members, members)
+	slices.Sort(members)
+	all[i].Members = slices.Compact(members)
+	all[i].Level = min(all[i].Level, f.Level)
+	all[i].BlocksStop = all[i].BlocksStop || f.BlocksStop
+	return all
+}
+
+func sortFindings(all []Finding) {
+	slices.SortStableFunc(all, func(a, b Finding) int { return cmp.Compare(a.Level, b.Level) }) // "bad" sorts before "warn"
+}
+
+// Held says how long the writes of a resource were held back in the last five minutes.
+type Held struct {
+	// Resource is kubectl's name.
+	Resource string  `json:"resource"`
+	Seconds  float64 `json:"seconds"`
+}
+
+// maxHeld is how many held resources are named.
+const maxHeld = 5
+
+// longestHeld sorts the resources in place, and returns those that were held back longest, each once.
+func longestHeld(all []Held) []Held {
+	slices.SortFunc(all, func(a, b Held) int {
+		return cmp.Or(cmp.Compare(a.Resource, b.Resource), cmp.Compare(b.Seconds, a.Seconds))
+	})
+	all = slices.CompactFunc(all, func(a, b Held) bool { return a.Resource == b.Resource })
+	slices.SortStableFunc(all, func(a, b Held) int { return cmp.Compare(b.Seconds, a.Seconds) })
+	return all[:min(len(all), maxHeld)]
 }
 
 // Report describes the health of a member. Its JSON is part of the protocol between members, so existing fields must
@@ -62,6 +115,32 @@ type Report struct {
 	// LastRemoval is when the member last noticed that a member had been removed. It is zero if it noticed no removal.
 	LastRemoval time.Time `json:"lastRemoval,omitzero"`
 	Findings    []Finding `json:"findings,omitempty"`
+
+	// IsReady reports whether the member passes the checks of /readyz. The last release sends neither it nor the fields below.
+	IsReady *bool `json:"ready,omitempty"`
+	// Leader is the leader that the member knows, or 0.
+	Leader uint64 `json:"leader,omitempty"`
+	// Term is the member's raft term.
+	Term uint64 `json:"term,omitempty"`
+	// Reaches holds the IDs of the other members to which the member is connected.
+	Reaches []uint64 `json:"reaches,omitempty"`
+	// QuotaBytes is the member's quota for the whole store, or 0 if it has none.
+	QuotaBytes int64 `json:"quota,omitempty"`
+	// Held lists the resources whose writes the member has held back longest.
+	Held []Held `json:"held,omitempty"`
+}
+
+func (r *Report) isOfLastRelease() bool { return r.IsReady == nil }
+
+func (r *Report) isReady() bool {
+	if !r.isOfLastRelease() {
+		return *r.IsReady
+	}
+	// These are the words in which the last release reports a failed check.
+	return !slices.ContainsFunc(r.Findings, func(f Finding) bool {
+		return f.beginsWith("The member cannot read", "The member is a learner", "No leader is known", "The disk does not work",
+			"The disk is nearly full", "Watches and reads are blocked", "Raft group ", "A linearizable read")
+	})
 }
 
 // FormatDuration formats a duration in words, rounded down.

@@ -131,7 +131,7 @@ func (m *machines) createCertificates(t *testing.T) {
 	folder := filepath.Join(m.root, "etc/pebbledash/tls")
 	for authority, files := range map[string][]string{"ca": {"server", "client"}, "peer-ca": {"peer"}} {
 		made := t.TempDir()
-		ca, err := certs.New(made, authority)
+		ca, err := certs.NewLasting(made, authority)
 		require.NoError(t, err)
 		require.NoError(t, os.Rename(filepath.Join(made, "ca.crt"), filepath.Join(folder, authority+".crt")))
 		for _, file := range files {

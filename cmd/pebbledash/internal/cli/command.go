@@ -22,6 +22,7 @@ import (
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/display"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/historycmd"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/inspectcmd"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/statuscmd"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/flagforms"
 	"github.com/pebbledash/pebbledash/pkg/clock"
@@ -209,7 +210,7 @@ such as ETCD_DATA_DIR for --data-dir. A flag overrides its variable.`,
 		backupcmd.AddSkipExisting(restore)
 	}
 	cmd.AddCommand(inspectcmd.NewVerify(), inspectcmd.NewSalvage(ver), newCheck(environ), newRevert(), inspectcmd.NewDump(), historycmd.NewHistory(environ), inspectcmd.NewGroups(), historycmd.NewFind(environ), newConsole(environ))
-	cmd.AddCommand(newMirrorCommand(run, environ))
+	cmd.AddCommand(newMirrorCommand(run, environ), statuscmd.New(environ))
 	cmd.AddCommand(newProxyStubCommands()...)
 	cmd.AddCommand(newCompletionCommand(), newManualCommand(sections), newVersionCommand())
 	acceptTypedForms(cmd.Commands())
@@ -251,7 +252,7 @@ func commandList(root *cobra.Command) string {
 	for _, group := range []struct{ title, names string }{
 		{"Run beside etcd", "mirror"},
 		{"Move from etcd, and back", "check migrate revert"},
-		{"Run a cluster", "backup members quota snapshot"},
+		{"Run a cluster", "backup members quota snapshot status"},
 		{"Look at objects, and undo changes", "console find history"},
 		{"Read a stopped member", "dump groups salvage verify"},
 		{"About this program", "completion man version"},

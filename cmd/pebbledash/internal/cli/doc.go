@@ -32,6 +32,6 @@
 //	proxy_stubs.go      stubs for etcd's "gateway" and "grpc-proxy"
 //	modes.go            the flags that each command obeys or refuses
 //
-// The other subcommands are in backupcmd, historycmd and inspectcmd. All use the packages subcommand, connect and
+// The other subcommands are in backupcmd, historycmd, inspectcmd and statuscmd. All use the packages subcommand, connect and
 // display. Tests that run a whole command line are in this package.
 package cli

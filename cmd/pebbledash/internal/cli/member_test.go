@@ -36,6 +36,7 @@ func TestCommandsNameMissingTLSFlags(t *testing.T) {
 		"members shrink --keep=a --dry-run --endpoints=":        "",
 		"members repair a --endpoints=":                         "",
 		"check --endpoints=":                                    "",
+		"status --endpoints=":                                   "",
 		"console ":                                              "",
 		"migrate status --to=http://":                           "to-",
 	} {

@@ -36,13 +36,7 @@ func printLosses(out io.Writer, st *migrationpb.StandbyStatus) error {
 }
 
 // FormatLag returns how far a mirror is behind, such as "0.2s" or "5m3s".
-func FormatLag(st *migrationpb.StandbyStatus) string {
-	lag := time.Duration(st.LagSeconds * float64(time.Second))
-	if lag < 10*time.Second {
-		return fmt.Sprintf("%.1fs", lag.Seconds())
-	}
-	return lag.Round(time.Second).String()
-}
+func FormatLag(st *migrationpb.StandbyStatus) string { return display.FormatLag(st.LagSeconds) }
 
 func formatMoment(unixMillis int64) string {
 	at := time.UnixMilli(unixMillis)

@@ -16,7 +16,7 @@ func TestEveryFlagIsUsedOrRefused(t *testing.T) {
 	readOnly := []string{
 		"backup", "backup list", "check", "completion", "console", "dump", "find", "gateway", "groups", "grpc-proxy", "history",
 		"history changes", "history diff", "history manifests", "history versions", "man", "members", "members wait",
-		"migrate status", "mirror compare", "mirror status", "quota", "quota list", "snapshot", "snapshot status", "verify", "version",
+		"migrate status", "mirror compare", "mirror status", "quota", "quota list", "snapshot", "snapshot status", "status", "verify", "version",
 	}
 	unvisited := commandModes()
 	for queue := slices.Clone(NewCommand(nil, nil).Commands()); len(queue) > 0; queue = append(queue[1:], queue[0].Commands()...) {

@@ -1,4 +1,4 @@
-// Package clustersvc implements the Cluster service, which lists and changes the members, and the Repairs service.
+// Package clustersvc implements the Cluster service, which lists and changes the members, and the Repairs and Checkup services.
 // Package gateway creates and registers the servers.
 //
 // All methods may be called concurrently.

@@ -2,6 +2,7 @@ package display
 
 import (
 	"encoding/json"
+	"fmt"
 	"io"
 	"strconv"
 	"time"
@@ -31,6 +32,14 @@ func FormatTime(ms int64) string {
 		return "-"
 	}
 	return time.UnixMilli(ms).Format(time.DateTime)
+}
+
+// FormatLag formats a delay, such as "0.2s" or "5m3s".
+func FormatLag(seconds float64) string {
+	if seconds < 10 {
+		return fmt.Sprintf("%.1fs", seconds)
+	}
+	return time.Duration(seconds * float64(time.Second)).Round(time.Second).String()
 }
 
 // FormatLease formats a lease ID as etcdctl does.
