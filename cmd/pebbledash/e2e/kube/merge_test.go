@@ -162,7 +162,8 @@ func (m *movingIn) followPage(t *testing.T, section string, to *movedStore, vari
 	setup := fmt.Sprintf("set -eu; PATH='%s':$PATH; from='--from=%s %s --etcd-prefix=%s'; export ETCDCTL_ENDPOINTS=%s %s; %s\n",
 		programs, m.endpoints(clientPort)[0], strings.ReplaceAll(certs, "--", "--from-"), m.prefix(), to.url, variables, variable)
 	name, _, _ := strings.Cut(variable, "=/")
-	copying := startProcess(t, m.dir, "migrate-"+name, "bash", "-c", "trap 'kill $!; exit 1' TERM; "+setup+blocks[0][1]+"echo copied; wait $!")
+	const readLog = "until grep -qs 'in step at revision' ${resources:-merge}.log; do sleep 1; done; "
+	copying := startProcess(t, m.dir, "migrate-"+name, "bash", "-c", "trap 'kill $!; exit 1' TERM; "+setup+blocks[0][1]+readLog+"echo copied; wait $!")
 	copying.exitExpected.Store(true)
 	defer copying.stop(t, stepTimeout) // SIGKILL would leave the command in the background running.
 	copying.waitLog(t, 0, "copied", stepTimeout)

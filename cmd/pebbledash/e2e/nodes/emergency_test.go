@@ -33,7 +33,7 @@ func TestEmergencies(t *testing.T) {
 	l.installTools()
 	ask := l.blocks(emergencyPage, "kubeadm")
 	shell := ask[0]
-	l.onAll(shell + ask[1])
+	l.onAll(shell + strings.TrimSpace(ask[1]) + " --wait") // A warning about the test's machine is no failure.
 	requireCluster := func(members int, configMaps ...string) {
 		t.Helper()
 		for n := 1; n <= members; n++ {

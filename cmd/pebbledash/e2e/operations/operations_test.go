@@ -58,12 +58,15 @@ func TestRollingRestartOfEtcd(t *testing.T) {
 		t.Skip("starts clusters")
 	}
 	etcd := server.Peer(t, "etcd")
-	runPage(t, etcd.Path, filepath.Join(pages, "rolling-restart.md"), false)
+	// The machines run etcd under the name pebbledash, but the operator needs the real program.
+	operator := t.TempDir()
+	require.NoError(t, os.Symlink(server.PebbledashOnly(t).Path, filepath.Join(operator, "pebbledash")))
+	runPage(t, etcd.Path, filepath.Join(pages, "rolling-restart.md"), false, operator)
 }
 
 // runPage runs the commands of a documentation page on new simulated machines. If requireOutcome is set, the
-// outcome of every write must be known.
-func runPage(t *testing.T, program, file string, requireOutcome bool) {
+// outcome of every write must be known. The folders in path come first in the commands' PATH.
+func runPage(t *testing.T, program, file string, requireOutcome bool, path ...string) {
 	t.Helper()
 	// The systemd page creates its own certificates.
 	m := newMachines(t, program, filepath.Dir(file) != systemd)
@@ -82,7 +85,7 @@ func runPage(t *testing.T, program, file string, requireOutcome bool) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), pageTimeout)
 	defer cancel()
-	out, err := m.run(ctx, m.localize(script(blocks)), filepath.Join(m.root, "usr/local/bin"))
+	out, err := m.run(ctx, m.localize(script(blocks)), append(path, filepath.Join(m.root, "usr/local/bin"))...)
 	t.Logf("%s", out)
 	require.NoError(t, err, "%s does not work", file)
 }
