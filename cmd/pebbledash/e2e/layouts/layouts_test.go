@@ -1,6 +1,8 @@
 package layouts
 
 import (
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"regexp"
 	"slices"
@@ -110,9 +112,14 @@ func TestMirrorOnKubeadm(t *testing.T) {
 	require.Contains(t, m.run(root, "history changes -A"), ":2479")
 	checked, _ := m.try(root, "check")
 	require.Contains(t, checked, "note: checking etcd's member node-1")
-	m.write("/etc/kubernetes/admin.conf", "{clusters: [{name: c, cluster: {server: '"+foreign+"'}}], contexts: [{name: c, context: {cluster: c}}], current-context: c}")
+	// This kube-apiserver lacks the operators' API.
+	kube := httptest.NewServer(http.NotFoundHandler())
+	defer kube.Close()
+	m.write("/etc/kubernetes/admin.conf", "{clusters: [{name: c, cluster: {server: '"+kube.URL+"'}}], contexts: [{name: c, context: {cluster: c}}], current-context: c}")
 	applied, _ := m.try(root, "history apply -n shop --at=1 --dry-run")
 	require.Regexp(t, `(?s)using the kubeconfig /etc/kubernetes/admin.conf.*using the mirror`, applied)
+	applied, _ = m.try(root, "history apply -n shop --at=1 --dry-run --kubeconfig=/etc/kubernetes/admin.conf")
+	require.Contains(t, applied, "using the mirror")
 	stop()
 
 	pod := m.manifest("kubeadm/mirror.yaml")
