@@ -136,7 +136,8 @@ func (f *ClientFlags) useLocal(cmd *cobra.Command) error {
 	}
 	listen := m.Options.Client.ListenURLs
 	if f.Target == Console {
-		if listen = m.Options.Monitoring.ListenOperatorsURLs; !m.Options.Monitoring.Console && m.DropIn == "" {
+		listen = m.Options.Monitoring.ListenOperatorsURLs
+		if !m.Options.Monitoring.Console && m.DropIn == "" {
 			return fmt.Errorf("%s has no console; start it with --console and --listen-operators-urls", m)
 		}
 	}
