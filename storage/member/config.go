@@ -50,6 +50,13 @@ type Config struct {
 	UsesDiscovery bool
 	// Join makes a new member join an existing cluster.
 	Join bool
+	// JoinURLs holds peer URLs of a running cluster, in which a member without data asks for a place. It implies Join.
+	JoinURLs []string
+	// CheckJoiner returns an error if a caller at the peer port must not add itself. If it is nil, all may. It is called
+	// when the member's records are recent.
+	CheckJoiner func(*Member) error
+	// QuotaBytes is --quota-backend-bytes. The member only publishes it; see [Member.QuotaBytes].
+	QuotaBytes int64
 	// AutoJoin lets a member without data add itself to its cluster. It needs Join and AutoRepair, and AutoJoin at the
 	// sequencer.
 	AutoJoin bool
@@ -234,10 +241,22 @@ func (c *Config) dataDirConfig() DataDirConfig {
 	return DataDirConfig{Dir: c.Dir, DataDir: c.DataDir, WALDir: c.WALDir, FS: c.FS, Logger: c.Logger, Formats: c.Formats}
 }
 
+// takesQuota reports whether the member takes its cluster's quota.
+func (c *Config) takesQuota() bool { return c.QuotaBytes == 0 && len(c.JoinURLs) > 0 }
+
+// quota returns the quota of the member with the given ID, in a cluster of these members.
+func (c *Config) quota(members []identity.Info, id uint64) identity.Quota {
+	if c.takesQuota() {
+		return identity.TakeQuota(members, id)
+	}
+	return identity.Quota{Bytes: c.QuotaBytes}
+}
+
 func (c *Config) claim() *identity.Claim {
 	claim := identity.NewClaim(cmp.Or(c.InitialName, c.Name), c.PeerURLs, c.InitialCluster, c.ClusterToken)
 	claim.Name = c.Name
-	claim.Join = c.Join
+	claim.Join = c.Join || len(c.JoinURLs) > 0
+	claim.JoinURLs = c.JoinURLs
 	if c.UsesDiscovery {
 		claim.Token = ""
 	}

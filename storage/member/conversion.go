@@ -82,7 +82,7 @@ func (c *Config) FirstPeers() []string {
 	if f := datadir.Survey(c.dataDirConfig()); f.HasStarted || f.IsExchanging || f.IsMoving || (f.Obstacle != nil && !f.HasIdentity()) {
 		return nil
 	}
-	return c.claim().OtherURLs()
+	return append(c.claim().OtherURLs(), c.JoinURLs...)
 }
 
 // Retire durably moves the files of a stopped member to stray/<id>/. It may be repeated after a crash.

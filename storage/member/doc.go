@@ -36,7 +36,7 @@
 //
 //	guarded.go     connects the running member to storage/internal/guard
 //	repair.go      what operators learn and permit about repairs and faulty set-ups
-//	join.go        describes the cluster to a starting member, connects one that has joined, and replaces one
+//	join.go        describes the cluster to a starting member, admits or replaces one, and connects one that has joined
 //	force.go       --force-new-cluster
 //	raise.go       revisionRaise: raises the revision after a restore, or another loss of writes
 //	readiness.go   readiness: when a starting member can serve

@@ -195,6 +195,9 @@ func ParseInitialCluster(value, token string) (InitialCluster, error) {
 // ParseURL calls [identity.ParseURL].
 func ParseURL(s string) (*url.URL, error) { return identity.ParseURL(s) }
 
+// IsLocalURL calls [identity.IsLocalURL].
+func IsLocalURL(u url.URL) bool { return identity.IsLocalURL(u) }
+
 // ParseURLs calls [identity.ParseURLs].
 func ParseURLs(urls []string) ([]string, error) { return identity.ParseURLs(urls) }
 

@@ -73,6 +73,46 @@ func (m *Member) connectAfterJoin(ctx context.Context) {
 	}
 }
 
+// QuotaBytes returns Config.QuotaBytes, or the cluster's quota if that is 0 and Config.JoinURLs is set. A member that has no
+// current member list yet asks the others. If none answers, it has no quota, and theirs count.
+func (m *Member) QuotaBytes(ctx context.Context) int64 {
+	id := m.env.ID
+	members := m.roster.List()
+	if self, _ := identity.Find(members, id.MemberID); m.cfg.takesQuota() && id.Joined && !self.HasServed() {
+		urls, _ := m.dir.Peers() // connectAfterJoin logs the error.
+		isEnough := func(a peerapi.Answer) bool { return a.ClusterID == id.ClusterID && a.Has(m.cfg.PeerURLs) }
+		answers := m.cfg.client().Ask(ctx, urls, false, isEnough)
+		cluster, err := slices.DeleteFunc(answers, func(a peerapi.Answer) bool { return a.Err == nil && a.ClusterID != id.ClusterID }).Best(m.cfg.PeerURLs)
+		if err != nil {
+			m.cfg.Logger.Warn("cannot learn the cluster's quota; until this member's next start only the other members enforce it", "error", err)
+			return -1
+		}
+		members = cluster.Members
+	}
+	return m.cfg.quota(members, id.MemberID).Bytes
+}
+
+// joinCheckTimeouts is the number of election timeouts between two looks at the members that --join names.
+const joinCheckTimeouts = 30
+
+// watchJoinURLs reports another cluster at the URLs of --join, while this member is alone. It may have been started without
+// the flag first, and have founded a cluster by mistake.
+func (m *Member) watchJoinURLs(ctx context.Context) {
+	defer m.joinConcern.Store(nil)
+	own := startup.Store{Identity: m.env.ID, Origin: m.replicas.Origin, Dir: m.cfg.Dir}
+	for changed := m.roster.Changed(); len(m.roster.List()) == 1; changed = m.roster.Changed() {
+		concern, found := startup.CheckJoined(own, m.cfg.client().Ask(ctx, m.cfg.JoinURLs, false, nil))
+		if !found {
+			m.joinConcern.Store(nil)
+		} else if m.joinConcern.Swap(&concern) == nil {
+			m.cfg.Logger.Error("ignoring --join, because this member has data", "problem", concern.Summary, "remedy", concern.Remedy)
+		}
+		if m.env.Await(ctx, changed, joinCheckTimeouts*m.env.ElectionTimeout()) != nil {
+			return
+		}
+	}
+}
+
 // keepPeersFile writes the file PEERS whenever the members change.
 func (m *Member) keepPeersFile(ctx context.Context) {
 	// After a crash, the state may have an older list than the file.
@@ -97,7 +137,7 @@ func (h handler) serveReplace(ctx context.Context, payload []byte) ([]byte, erro
 		return nil, errors.New("member: received a malformed request for a replacement")
 	}
 	answer, err := h.replace(ctx, q)
-	if errors.Is(err, ErrMemberExists) {
+	if errors.Is(err, ErrMemberExists) || (q.Join && errors.Is(err, ErrRemoved) && h.m.env.Err() == nil) {
 		return nil, peerapi.ToRemote(err)
 	}
 	if err != nil {
@@ -131,10 +171,37 @@ func (h handler) replace(ctx context.Context, q peerapi.ReplaceRequest) (peerapi
 	if m.Leader() == 0 {
 		return peerapi.ReplaceAnswer{}, membership.ErrNoHealthyQuorum
 	}
+	if q.Join {
+		var err error
+		if q.Join, err = h.admitJoiner(ctx, q); err != nil {
+			return peerapi.ReplaceAnswer{}, err
+		}
+	}
 	seen := m.gate.MarkOf(q.OldID)
 	reply, err := m.seq.CallIdempotent(ctx, peerapi.MethodReplace, peerapi.Encode(q))
 	if err == nil {
 		cluster.Members, err = membership.DecodeMembers(reply)
 	}
+	if claim := m.cfg.claim(); err == nil && q.Join && !claim.Join && len(claim.Initial.Members) == 1 {
+		m.cfg.Logger.Warn("the cluster has grown, but this member's flags describe a cluster of one; without its data it might begin an empty store",
+			"remedy", "give it --join with the peer URLs of the others, for its next start")
+	}
 	return peerapi.ReplaceAnswer{ID: q.NewID, Cluster: cluster, Seen: seen}, err
+}
+
+// admitJoiner reports whether the caller may get a new place. A member that the cluster lists needs none. The check is made
+// here, and not at the sequencer, because the caller has passed this member's peer port.
+func (h handler) admitJoiner(ctx context.Context, q peerapi.ReplaceRequest) (bool, error) {
+	m := h.m
+	members, err := m.LinearizableMembers(ctx)
+	if err != nil || len(identity.At(members, q.PeerURLs)) > 0 {
+		return false, err
+	}
+	if m.cfg.CheckJoiner == nil || m.cfg.AutoJoin {
+		return true, nil
+	}
+	if err := m.cfg.CheckJoiner(m); err != nil {
+		return false, fmt.Errorf("the cluster admits no member by itself, because %w; or add this member with etcdctl member add, and it goes on", err)
+	}
+	return true, nil
 }

@@ -95,6 +95,8 @@ type Member struct {
 	raise      *revisionRaise
 	// concerns holds what is wrong with the directories.
 	concerns []Concern
+	// joinConcern is nil unless --join is known to name another cluster.
+	joinConcern atomic.Pointer[Concern]
 
 	// completed holds, for each replica, the ID of the last multi-group change that it applied before the current epoch.
 	completed []atomic.Uint64

@@ -222,6 +222,8 @@ func (m *Member) startWorkers() {
 		m.env.Run(m.keepPeersFile)
 		if m.env.ID.Joined {
 			m.env.Run(m.connectAfterJoin)
+		} else if len(m.cfg.JoinURLs) > 0 {
+			m.env.Run(m.watchJoinURLs)
 		}
 	}
 	m.env.Run(m.publisher.run)

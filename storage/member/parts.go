@@ -239,6 +239,6 @@ func (m *Member) newPublisher(home identity.Home) *publisher {
 	return &publisher{
 		env: m.env, dir: m.dir, replicas: m.replicas, seq: m.seq, roster: m.roster, gate: m.gate, readiness: m.readiness,
 		reads: m.reads, reconfig: m.reconfig, formats: m.formats, raiser: m.raiser, recovery: m.recovery, raise: m.raise,
-		name: m.cfg.Name, clientURLs: m.cfg.ClientURLs, peerURLs: claim.URLs, home: home,
+		name: m.cfg.Name, clientURLs: m.cfg.ClientURLs, peerURLs: claim.URLs, home: home, quota: m.cfg.quota,
 	}
 }

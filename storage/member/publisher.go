@@ -37,6 +37,8 @@ type publisher struct {
 	peerURLs []string
 	// home is where the member keeps its data.
 	home identity.Home
+	// quota is [Config.quota].
+	quota func(members []identity.Info, id uint64) identity.Quota
 }
 
 // run stores this member's name and client URLs in the member list. The member becomes ready only afterwards, so
@@ -104,11 +106,12 @@ func (p *publisher) tryPublish(ctx context.Context) error {
 	if own := p.peerURLs; !self.IsAt(own) && len(identity.At(members, own)) > 0 {
 		home = self.Home // The volume is mounted at another member, whose path says nothing about this one.
 	}
-	if isKnown := found && self.Name == p.name && self.Home == home && slices.Equal(self.ClientURLs, p.clientURLs); !isKnown {
+	quota := p.quota(members, p.env.ID.MemberID)
+	if isKnown := found && self.Name == p.name && self.Home == home && self.Quota == quota && slices.Equal(self.ClientURLs, p.clientURLs); !isKnown {
 		if err := p.gate.AwaitUsedLog(ctx); err != nil {
 			return err
 		}
-		self = Info{ID: p.env.ID.MemberID, Name: p.name, ClientURLs: p.clientURLs, Home: home}
+		self = Info{ID: p.env.ID.MemberID, Name: p.name, ClientURLs: p.clientURLs, Home: home, Quota: quota}
 		if _, err := p.reconfig.Request(ctx, membership.Change{Kind: group.UpdateMember, Info: self, Publish: true}); err != nil {
 			return err
 		}

@@ -17,7 +17,12 @@ func (m *Member) CheckQuorumLost(ctx context.Context) error { return m.gate.Chec
 type Concern = datadir.Concern
 
 // Concerns returns what is wrong with the member's directories. The caller must not modify the result.
-func (m *Member) Concerns() []Concern { return m.concerns }
+func (m *Member) Concerns() []Concern {
+	if c := m.joinConcern.Load(); c != nil {
+		return append([]Concern{*c}, m.concerns...)
+	}
+	return m.concerns
+}
 
 // TryFileSystem calls [datadir.TryFileSystem].
 func TryFileSystem(flag, dir string, isLog bool) ([]Concern, error) {

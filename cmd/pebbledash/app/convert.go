@@ -54,7 +54,7 @@ func checkNoEtcdPeer(ctx context.Context, c *options.CompletedConfig, certs *cer
 		return nil
 	}
 	return convert.CheckNoEtcdPeer(ctx, &member.Config{
-		DataDir: c.DataDir, Name: c.Name, InitialName: c.InitialName, InitialCluster: c.InitialCluster,
+		DataDir: c.DataDir, Name: c.Name, InitialName: c.InitialName, InitialCluster: c.InitialCluster, JoinURLs: options.Strings(c.JoinURLs),
 		PeerTLS: certs.members.ClientConfig, PeerLocalAddr: c.PeerLocalAddr, PeerResolver: lookup.New(lookup.Config{}),
 	})
 }

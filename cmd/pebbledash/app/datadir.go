@@ -52,8 +52,8 @@ func checkFirstStart(ctx context.Context, cfg *options.CompletedConfig) error {
 		return err
 	}
 	if !cfg.NewCluster {
-		if len(initial.Members) == 1 {
-			return fmt.Errorf("cannot join a cluster (--initial-cluster-state=existing): data directory %s contains no member data, and --initial-cluster names only this member; add the existing members to --initial-cluster",
+		if len(initial.Members) == 1 && len(cfg.JoinURLs) == 0 {
+			return fmt.Errorf("cannot join a cluster (--initial-cluster-state=existing): data directory %s contains no member data, and --initial-cluster names only this member; name a running member with --join, or add the existing members to --initial-cluster",
 				cfg.DataDir)
 		}
 		return nil

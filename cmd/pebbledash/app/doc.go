@@ -10,6 +10,7 @@
 //	server.go                  Run: the order of startup and shutdown
 //	discover.go                discovery of a new cluster's members
 //	datadir.go                 the data directory: checks before the first start, and advice after errors
+//	join.go                    who may add itself with --join, and the end of a removed member
 //	systemd.go                 notifications to the service manager
 //	listen.go                  the server's sockets
 //	tls.go                     the server's certificates

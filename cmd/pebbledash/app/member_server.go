@@ -128,6 +128,10 @@ func open(ctx context.Context, env *Env) (server, error) {
 	if err := member.MakePrivate(member.FilesDir(c.DataDir)); err != nil {
 		env.Logger.Warn("other users may be able to read files in the data directory", "error", err)
 	}
+	if quota := s.member.QuotaBytes(ctx); quota != c.QuotaBytes {
+		env.Logger.Info("using the cluster's quota", "bytes", quota)
+		c.QuotaBytes = quota
+	}
 	env.describeStart(s.startStatus)
 	s.hub.Start(s.member, s.member.Closed())
 	s.search = search.New(s.member, s.planes, env.Clock)
@@ -221,6 +225,9 @@ func (s *memberServer) memberConfig(ver string) member.Config {
 		ClusterToken:            c.InitialClusterToken,
 		UsesDiscovery:           c.Discovery.Used(),
 		Join:                    !c.NewCluster,
+		JoinURLs:                options.Strings(c.JoinURLs),
+		CheckJoiner:             s.checkJoiner,
+		QuotaBytes:              c.QuotaBytes,
 		ForceNewCluster:         c.ForceNewCluster,
 		AutoJoin:                c.AutoJoin,
 		AutoRepair:              c.AutoRepair,

@@ -183,6 +183,10 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 	if env.replaceDamagedMirror(err) {
 		return cli.ErrRestart
 	}
+	if errors.Is(err, member.ErrRemoved) {
+		logRemoval(env)
+		return nil
+	}
 	if err != nil {
 		return ignoreIfCanceled(ctx, logger, fmt.Errorf("cannot start: %w", withRemedy(err, cfg.DataDir)))
 	}
@@ -229,6 +233,7 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server, onReady func()
 		case failure = <-served:
 			switch {
 			case errors.Is(failure, member.ErrRemoved):
+				logRemoval(env)
 				failure = nil // a removed member exits normally
 			case errors.Is(failure, migrate.ErrRestart):
 				failure = cli.ErrRestart

@@ -228,6 +228,8 @@ func (b *bootstrap) ask(ctx context.Context, step startup.Step) {
 		fallthrough
 	case s.Dir.Request.IsPresent:
 		s.Peers = client.Ask(ctx, step.URLs, false, nil)
+	case len(s.JoinURLs) > 0 && !s.Dir.HasIdentity():
+		s.Peers = client.Ask(ctx, step.URLs, true, nil) // Any of the URLs might lead to another cluster.
 	case s.Join && !s.Dir.HasIdentity():
 		s.Peers = client.Ask(ctx, step.URLs, true, b.unlessKnown(peerapi.Lists(s.URLs)))
 	default:

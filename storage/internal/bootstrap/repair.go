@@ -33,6 +33,9 @@ const (
 func (b *bootstrap) report(step peerapi.RepairStep, v *datadir.Verdict, doing string) {
 	s := &b.s
 	status := peerapi.RepairStatus{Step: step, Summary: fmt.Sprintf("the member's data directory is %s; the member %s", v.Harm, doing)}
+	if v.MayBeNew {
+		status.Summary = "the member has no data, and " + doing
+	}
 	status.CanRecover = s.Peers != nil && v.Harm != datadir.Damaged && s.Dir.CanContinueAlone() &&
 		startup.CheckQuorumLost(s.Dir.Identity, s.Peers, false) == nil
 	status.OthersServe = slices.ContainsFunc(s.Peers, peerapi.Answer.HasLeader)
@@ -54,12 +57,14 @@ func (b *bootstrap) beginWaiting(v *datadir.Verdict) {
 	if b.responder.isOpen() {
 		return
 	}
+	doing := "is asking the other members to replace it"
 	if v.MayBeNew {
+		doing = "is asking the other members for a place"
 		b.cfg.Logger.Info("this member has no data; asking the other members for a place in their cluster")
 	} else {
 		b.cfg.Logger.Error("this member cannot use its data; repairing it from the other members", "error", v.Cause)
 	}
-	b.report(peerapi.RepairWaiting, v, "is asking the other members to replace it")
+	b.report(peerapi.RepairWaiting, v, doing)
 	b.responder.open(b.s.URLs, peer.Config{
 		ClusterID: v.ClusterID, MemberID: v.OldID, Listeners: b.cfg.Listeners, Dial: b.cfg.Client.Dial,
 		Clock: b.cfg.Clock, Logger: b.cfg.Logger,
@@ -70,14 +75,21 @@ func (b *bootstrap) wait(ctx context.Context, step startup.Step) {
 	v := step.Verdict
 	if v != nil {
 		b.beginWaiting(v)
-		b.report(peerapi.RepairWaiting, v, "waits for the other members to replace it: "+step.Reason.Error())
+		doing := "waits for the other members to replace it: "
+		if v.MayBeNew {
+			doing = "waits to join its cluster: "
+		}
+		b.report(peerapi.RepairWaiting, v, doing+step.Reason.Error())
 	}
 	if b.s.Now.Sub(b.reminded) >= reminderInterval {
 		b.reminded = b.s.Now
-		if v != nil {
-			b.cfg.Logger.Warn("the repair waits for the other members", "error", step.Reason, "cause", v.Cause)
-		} else {
+		switch {
+		case v == nil:
 			b.cfg.Logger.Warn("the request of pebbledash members recover waits for the other members", "error", step.Reason)
+		case v.MayBeNew:
+			b.cfg.Logger.Warn("this member waits to join its cluster", "error", step.Reason)
+		default:
+			b.cfg.Logger.Warn("the repair waits for the other members", "error", step.Reason, "cause", v.Cause)
 		}
 	}
 	if b.s.Exam != nil && b.s.Exam.Damage != nil && b.s.Now.Sub(b.examined) >= recheckInterval {
@@ -130,7 +142,10 @@ func (b *bootstrap) replace(ctx context.Context, step startup.Step) error {
 	}
 	request := peerapi.ReplaceRequest{
 		NewID: record.NewID, OldID: v.OldID, Name: s.Name, PeerURLs: s.URLs, Routes: s.RoutesFor(step.Cluster.Routes),
-		Formats: b.cfg.Client.Formats, AutoJoin: s.AutoJoin && v.Harm == datadir.Emptied,
+		Formats: b.cfg.Client.Formats, AutoJoin: s.AutoJoin && v.Harm == datadir.Emptied, Join: s.AsksToJoin(v),
+	}
+	if request.Join {
+		request.ClusterID = step.Cluster.ClusterID // Only that cluster's answers were checked.
 	}
 	if v.Harm != datadir.Emptied {
 		request.ClusterID = s.Dir.Identity.ClusterID
@@ -149,6 +164,8 @@ func (b *bootstrap) replace(ctx context.Context, step startup.Step) error {
 		}
 		record.NewID = answer.ID
 		return b.rejoin(record, answer.Cluster)
+	case peerapi.HasCode(refusal, peerapi.CodeRemoved):
+		return peerapi.ErrRemoved
 	case peerapi.HasCode(refusal, peerapi.CodeMemberExists): // The directory is from the middle of an earlier repair.
 		record.NewID = randomID()
 		record.Verdict.HasStrayWrites = true
@@ -165,7 +182,7 @@ func (b *bootstrap) request(ctx context.Context, q peerapi.ReplaceRequest) (_ pe
 		err := b.cfg.Client.Call(callCtx, []string{a.URL}, peerapi.MethodReplace, peerapi.Encode(q), &answer)
 		cancel()
 		switch {
-		case err == nil && answer.Refusal == "", peerapi.HasCode(err, peerapi.CodeMemberExists):
+		case err == nil && answer.Refusal == "", peerapi.HasCode(err, peerapi.CodeMemberExists), peerapi.HasCode(err, peerapi.CodeRemoved):
 			return answer, err
 		case err == nil:
 			refusal = errors.New(answer.Refusal)
@@ -201,6 +218,7 @@ func (b *bootstrap) rejoin(record datadir.Record, cluster identity.Cluster) erro
 	if err := b.dir.Initialize(cluster.Joiner(b.s.Name, record.NewID), cluster, b.cfg.Version); err != nil {
 		return err
 	}
-	b.cfg.Logger.Info("joining the cluster under a new ID", "member", identity.FormatID(record.NewID), "old_files", aside)
+	b.cfg.Logger.Info("joining the cluster under a new ID", "member", identity.FormatID(record.NewID),
+		"cluster", identity.FormatID(cluster.ClusterID), "peers", cluster.URLsExcept(record.NewID), "old_files", aside)
 	return nil
 }

@@ -41,7 +41,7 @@ type Verdict struct {
 	Peers []string `json:"peers,omitempty"`
 	// HasStrayWrites is set if the directory may hold writes that the cluster never had. A repair then keeps it.
 	HasStrayWrites bool `json:"stray_writes,omitempty"`
-	// MayBeNew is set with Emptied while nothing shows that the member has run before. See --auto-join.
+	// MayBeNew is set with Emptied while nothing shows that the member has run before. See --join.
 	MayBeNew bool `json:"may_be_new,omitempty"`
 	// Files identifies the files that the verdict is about. ClusterID and Token, which is Claim.Token, identify their
 	// cluster. Each is zero if it is unknown.

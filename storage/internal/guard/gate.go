@@ -156,6 +156,7 @@ func (g *Gate) followsLeader() bool {
 // Standing returns what this member can contribute to its cluster.
 func (g *Gate) Standing() *peerapi.Standing {
 	s := &peerapi.Standing{ID: g.env.ID.MemberID, HasLeader: g.followsLeader(), Voters: g.cfg.Replicas.Core.Replicas().Voters, Mark: g.cfg.Logs.Mark()}
+	s.Token = g.cfg.Claim.Token
 	if !g.cfg.Replicas.Core.Log.IsUnused() {
 		s.Ends = g.ends()
 	}

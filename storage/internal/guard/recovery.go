@@ -57,7 +57,9 @@ func (rv *Recovery) Finish(ctx context.Context) {
 		if err := rv.cfg.Dir.Release(identity.FormatID(record.NewID), v, rv.env.Clock.Now()); err != nil {
 			rv.env.Logger.Warn("cannot give the damaged files a date of expiry", "error", err)
 		}
-		if !v.MayBeNew {
+		if v.MayBeNew {
+			rv.env.Logger.Info("this member has joined its cluster, and votes", "cluster", identity.FormatID(rv.env.ID.ClusterID))
+		} else {
 			rv.env.Logger.Warn("this member is repaired; check its disk", "cause", v.Cause)
 		}
 	}
@@ -119,8 +121,13 @@ func (rv *Recovery) Status() peerapi.RepairStatus {
 	if record.NewID == 0 || record.Verdict == nil {
 		return peerapi.RepairStatus{}
 	}
-	return peerapi.RepairStatus{Step: peerapi.RepairCopying, Summary: fmt.Sprintf("the member's data directory was %s; the member "+
-		"is copying the data from the other members: %s", record.Verdict.Harm, rv.cfg.Member.CopyProgress())}
+	cause := fmt.Sprint("the member's data directory was ", record.Verdict.Harm)
+	if record.Verdict.MayBeNew {
+		cause = "the member is new"
+	}
+	return peerapi.RepairStatus{
+		Step: peerapi.RepairCopying, Summary: cause + "; the member is copying the data from the other members: " + rv.cfg.Member.CopyProgress(),
+	}
 }
 
 // Check is the health check that fails during a repair.

@@ -17,8 +17,10 @@ type Claim struct {
 	Err error
 	// Token is a digest of --initial-cluster-token, or empty if the flag does not name the cluster.
 	Token string
-	// Join is set by --initial-cluster-state=existing.
+	// Join is set by --initial-cluster-state=existing, and by --join.
 	Join bool
+	// JoinURLs is --join. It may include the member's own URLs.
+	JoinURLs []string
 }
 
 // NewClaim returns the claim of the member that has the given name in initialCluster.

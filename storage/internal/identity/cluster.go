@@ -20,6 +20,33 @@ type Info struct {
 	Replaces uint64 `json:"replaces,omitempty"`
 	// Home is zero until the member has started below a leader that records it.
 	Home Home `json:"home,omitzero"`
+	// Quota is the member's limit for the size of the store.
+	Quota Quota `json:"quota,omitzero"`
+}
+
+// A Quota is a value of --quota-backend-bytes.
+type Quota struct {
+	// Bytes is 0 for the default, and negative for no limit.
+	Bytes int64 `json:"bytes"`
+	// IsTaken is set if the member has no such flag, and has taken the value from its cluster.
+	IsTaken bool `json:"taken,omitempty"`
+}
+
+// TakeQuota returns the quota of a member that has none of its own. It follows the other members' flags, and stays when the
+// last of those members has left. The smallest quota of any member counts, so it takes the largest.
+func TakeQuota(members []Info, self uint64) Quota {
+	var given, all []uint64 // No limit is the largest unsigned number.
+	for _, m := range members {
+		all = append(all, uint64(m.Quota.Bytes))
+		if m.ID != self && m.Quota.Bytes != 0 && !m.Quota.IsTaken {
+			given = append(given, uint64(m.Quota.Bytes))
+		}
+	}
+	if len(given) == 0 {
+		given = append(all, 0)
+	}
+	bytes := int64(slices.Max(given))
+	return Quota{Bytes: bytes, IsTaken: bytes != 0}
 }
 
 // IsAt reports whether the member has one of the given peer URLs.

@@ -52,6 +52,11 @@ func ParseURLs(rawURLs []string) ([]string, error) {
 	return urls, nil
 }
 
+// IsLocalURL reports whether only the machine itself can reach a listener at u.
+func IsLocalURL(u url.URL) bool {
+	return strings.HasPrefix(u.Scheme, "unix") || u.Hostname() == "localhost" || net.ParseIP(u.Hostname()).IsLoopback()
+}
+
 // Resolver turns host:port into ip:port. [ResolveTCP] is the Resolver that uses the system's DNS settings.
 type Resolver func(ctx context.Context, hostPort string) (string, error)
 

@@ -47,6 +47,7 @@ func (rc *Reconfig) checkChange(ctx context.Context, change *Change) error {
 		existing.Name = change.Info.Name
 		existing.ClientURLs = change.Info.ClientURLs
 		existing.Home = change.Info.Home
+		existing.Quota = change.Info.Quota
 	default:
 		existing.PeerURLs = change.Info.PeerURLs
 	}

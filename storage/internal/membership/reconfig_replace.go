@@ -28,12 +28,15 @@ func (rc *Reconfig) ServeReplace(ctx context.Context, payload []byte) ([]byte, e
 		members := rc.roster.List()
 		added, isAdded := identity.Find(members, q.NewID)
 		old := slices.DeleteFunc(identity.At(members, q.PeerURLs), func(i identity.Info) bool { return i.ID == q.NewID })
+		isAutoJoin := q.AutoJoin && rc.cfg.AutoJoin
 		switch {
+		case q.Join && !isAutoJoin && len(old) == 0 && !isAdded && (rc.roster.IsRemoved(q.NewID) || rc.roster.IsRemoved(q.OldID)):
+			return peerapi.ErrRemoved // It was retired while it joined, or while it waited for its repair.
 		case rc.roster.IsRemoved(q.NewID), isAdded && (!added.IsLearner || added.HasServed()):
 			return peerapi.ErrMemberExists // The caller's directory was rolled back to the middle of an earlier repair.
 		case len(old) == 0 && isAdded:
 			return nil
-		case len(old) == 0 && q.AutoJoin && rc.cfg.AutoJoin:
+		case len(old) == 0 && (q.Join || isAutoJoin):
 			return rc.addJoiner(ctx, q)
 		case len(old) == 0:
 			return fmt.Errorf("the cluster has no member with the peer URLs %v; add it with etcdctl member add", q.PeerURLs)
@@ -41,7 +44,7 @@ func (rc *Reconfig) ServeReplace(ctx context.Context, payload []byte) ([]byte, e
 		if err := rc.checkReplace(members, old, q.NewID); err != nil {
 			return err
 		}
-		added = identity.Info{ID: q.NewID, Name: q.Name, PeerURLs: old[0].PeerURLs, Home: old[0].Home}
+		added = identity.Info{ID: q.NewID, Name: q.Name, PeerURLs: old[0].PeerURLs, Home: old[0].Home, Quota: old[0].Quota}
 		added.Home.IsPermitted = false // A permit is for one repair.
 		for _, i := range old {
 			if err := rc.ConfirmReplace(ctx, i, q); err != nil {
@@ -110,12 +113,32 @@ func (rc *Reconfig) addJoiner(ctx context.Context, q peerapi.ReplaceRequest) err
 		return err
 	}
 	change := Change{Kind: group.AddLearner, Info: identity.Info{ID: q.NewID, Name: q.Name, PeerURLs: urls, Replaces: q.NewID}}
+	members := rc.roster.List()
+	if i := slices.IndexFunc(members, func(i identity.Info) bool { return i.Name == q.Name }); i >= 0 {
+		return fmt.Errorf("the member at %v is named %q too: choose another --name, or retire that member (pebbledash members retire %s)",
+			members[i].PeerURLs, q.Name, identity.FormatID(members[i].ID))
+	}
 	if err := rc.checkChange(ctx, &change); err != nil {
-		return err
+		return explainRefusedJoin(err, members)
 	}
 	if err := rc.ConfirmReplace(ctx, change.Info, q); err != nil {
-		return err
+		return fmt.Errorf("%w; check --initial-advertise-peer-urls, and that the other members can reach it", err)
 	}
 	rc.env.Logger.Info("adding a member that asks to join", "name", q.Name, "member", identity.FormatID(q.NewID))
 	return rc.carryOut(ctx, change)
+}
+
+// explainRefusedJoin says what a joiner waits for. The result wraps no error, because only the code of that would be sent.
+func explainRefusedJoin(err error, members []identity.Info) error {
+	learner := slices.IndexFunc(members, func(i identity.Info) bool { return i.IsLearner })
+	switch {
+	case errors.Is(err, peerapi.ErrTooManyLearners) && learner < 0:
+		return errors.New("a member joins as a learner, and the leader has --max-learners=0: raise that")
+	case errors.Is(err, peerapi.ErrTooManyLearners):
+		return fmt.Errorf("the member at %v must get its vote first (--max-learners); if it is gone, retire it (pebbledash members retire %s)",
+			members[learner].PeerURLs, identity.FormatID(members[learner].ID))
+	case errors.Is(err, peerapi.ErrUnhealthy):
+		return fmt.Errorf("too few members have been connected for %v to be a quorum of the larger cluster; if one is lost, retire it first", healthInterval)
+	}
+	return err
 }

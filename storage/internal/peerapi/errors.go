@@ -36,7 +36,7 @@ var remoteErrors = map[byte]error{
 	30: lease.ErrNotFound, 31: lease.ErrExists, 32: lease.ErrTTLTooLarge, 33: lease.ErrNotPrimary,
 	40: ErrMemberNotFound, CodeMemberExists: ErrMemberExists, 42: ErrPeerURLExists, 43: ErrNotLearner,
 	44: ErrLearnerNotReady, 45: ErrTooManyLearners, 46: ErrNotEnoughStarted, 47: ErrUnhealthy,
-	48: ErrRemoved, 49: ErrCorruptAlarm,
+	CodeRemoved: ErrRemoved, 49: ErrCorruptAlarm,
 	CodeUnderRepair: ErrUnderRepair,
 }
 

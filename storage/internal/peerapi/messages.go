@@ -39,6 +39,7 @@ const (
 // The codes of the errors that a starting member must tell apart.
 const (
 	CodeMemberExists byte = 41
+	CodeRemoved      byte = 48
 	CodeUnderRepair  byte = 60
 )
 
@@ -99,7 +100,7 @@ type Standing struct {
 	IsWaiting bool `json:"waiting,omitempty"`
 	// IsEmpty is set if a waiting member has no writes at all.
 	IsEmpty bool `json:"empty,omitempty"`
-	// Token is the digest of the token with which a waiting member has lost its data, if that is known.
+	// Token is the member's Claim.Token. For a waiting member it is the one with which it has lost its data, if that is known.
 	Token     string       `json:"token,omitempty"`
 	HasLeader bool         `json:"has_leader,omitempty"`
 	Voters    []uint64     `json:"voters,omitempty"`
@@ -169,6 +170,8 @@ type ReplaceRequest struct {
 	Seen   map[uint64]raftlog.Mark `json:"seen,omitempty"`
 	// AutoJoin asks for a new place if no member is at PeerURLs.
 	AutoJoin bool `json:"auto_join,omitempty"`
+	// Join asks for the same, but needs no flag at the sequencer. A member passes it on only if it admits the caller.
+	Join bool `json:"join,omitempty"`
 }
 
 // ReplaceAnswer has either a refusal, or the ID under which the caller joins the cluster.

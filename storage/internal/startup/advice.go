@@ -18,6 +18,9 @@ const startOthers = "start the other members on their volumes; if those are lost
 
 // advice returns what a person can do for a member that waits. It is empty, or begins with a separator.
 func (s *Situation) advice(v *datadir.Verdict) string {
+	if v.MayBeNew && s.AsksToJoin(v) {
+		return s.adviseJoiner()
+	}
 	members := len(s.Peers) + 1
 	lost := map[uint64]bool{}
 	for _, a := range s.Peers {

@@ -21,6 +21,8 @@ func (s *Situation) withoutData() Step {
 			"snapshot into that directory (pebbledash snapshot restore)", s.Dir.Path)
 	case s.Err != nil:
 		return refuse(s.Err)
+	case len(s.JoinURLs) > 0:
+		return s.join()
 	case s.Join && len(others) == 0:
 		return refusef("--initial-cluster-state=existing requires other members in --initial-cluster")
 	case s.Peers == nil:
@@ -46,10 +48,15 @@ func (s *Situation) withoutData() Step {
 			return refuse(err)
 		}
 	}
+	return s.takePlace(running, listed[0])
+}
+
+// takePlace decides for a member that a running cluster lists, and that has never run.
+func (s *Situation) takePlace(running identity.Cluster, listed identity.Info) Step {
 	if err := running.CheckRoutes(s.RoutesFor(running.Routes)); err != nil {
 		return refuse(err)
 	}
-	return Step{Action: Initialize, Identity: running.Joiner(s.Name, listed[0].ID), Cluster: running}
+	return Step{Action: Initialize, Identity: running.Joiner(s.Name, listed.ID), Cluster: running}
 }
 
 // emptied returns the verdict on a member without data that finds itself in a running cluster.
@@ -107,8 +114,8 @@ func (s *Situation) checkNotMeantToJoin(running identity.Cluster) error {
 		return nil // A peer is outside the running cluster, so the operator may really want a new one.
 	}
 	return fmt.Errorf("the other members in --initial-cluster belong to the running cluster %s, but the flags describe a "+
-		"new cluster: add this member (etcdctl member add %s --peer-urls=%s), and start it with --initial-cluster-state=existing",
-		cluster, s.Self.Name, strings.Join(s.Self.PeerURLs, ","))
+		"new cluster: start with --join=%s; or add this member (etcdctl member add %s --peer-urls=%s), and start it with "+
+		"--initial-cluster-state=existing", cluster, strings.Join(s.OtherURLs(), ","), s.Self.Name, strings.Join(s.Self.PeerURLs, ","))
 }
 
 // checkSameMembers requires, as etcd does, that --initial-cluster names exactly the cluster's members.

@@ -120,11 +120,12 @@ func (s *Situation) whole() Step {
 func (s *Situation) followFlags() (Step, bool) {
 	id := s.Dir.Identity
 	isBlank := !s.Exam.HasTakenPart && len(id.Voters) > 1 && s.Dir.Origin.Value == identity.EmptyOrigin() && s.Dir.Verdict() == nil
-	if !isBlank || !s.NamesCluster || s.Err != nil || s.Force {
+	hasJoinFlag := len(s.JoinURLs) > 0
+	if !isBlank || (!s.NamesCluster && !hasJoinFlag) || s.Err != nil || s.Force {
 		return Step{}, false
 	}
-	isOutdated := s.Initial.ID != id.ClusterID
-	if s.Join {
+	isOutdated := s.Initial.ID != id.ClusterID || hasJoinFlag
+	if s.Join && !hasJoinFlag {
 		if s.Peers == nil {
 			return Step{Action: Ask, URLs: s.OtherURLs()}, true
 		}

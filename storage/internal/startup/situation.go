@@ -139,6 +139,9 @@ func refusef(format string, args ...any) Step { return refuse(fmt.Errorf(format,
 // peerURLs returns every known peer URL of the other members.
 func (s *Situation) peerURLs(more ...string) []string {
 	all := slices.Concat(more, s.Summoners, s.Dir.Peers.Value, s.OtherURLs(), s.Dir.Identity.FounderURLs())
+	if !s.Dir.HasIdentity() {
+		all = append(all, s.JoinURLs...)
+	}
 	slices.Sort(all)
 	return slices.DeleteFunc(slices.Compact(all), func(u string) bool { return slices.Contains(s.URLs, u) })
 }

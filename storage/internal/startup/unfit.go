@@ -46,7 +46,7 @@ func (s *Situation) repair(v *datadir.Verdict) Step {
 	case hasNoSource:
 		return refusef("%s; %w: check that all volumes are mounted, and --data-dir; then restore a "+
 			"backup, or accept the loss of what cannot be read: %s", v.Cause, ErrNoPeers, s.salvageCommand())
-	case !s.AutoRepair, s.Force, !v.IsRepairable():
+	case !s.AutoRepair && (!v.MayBeNew || !s.AsksToJoin(v)), s.Force, !v.IsRepairable():
 		return refuse(v.AsError(d.Path))
 	case isFailingOften:
 		return refusef("%s; this member was repaired %d times within a day, so the disk is probably failing: replace "+
@@ -78,6 +78,11 @@ func (s *Situation) needsRecord(v *datadir.Verdict) bool {
 // replace decides for a member that needs a copy of the others' data, and may have it.
 func (s *Situation) replace(v *datadir.Verdict) Step {
 	d := &s.Dir
+	if s.AsksToJoin(v) {
+		if step, ok := s.checkJoin(); ok {
+			return step
+		}
+	}
 	running, err := s.Peers.Best(s.URLs)
 	if err = cmp.Or(err, s.Refusal); err != nil {
 		if s.HasWaitedLong && s.mightMissMount(v) {

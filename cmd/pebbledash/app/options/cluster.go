@@ -23,6 +23,7 @@ const (
 // ClusterOptions describe the cluster that the member forms or joins.
 type ClusterOptions struct {
 	AdvertisePeerURLs URLs
+	Join              URLs
 	InitialCluster    string
 	ClusterState      string
 	ClusterToken      string
@@ -34,6 +35,8 @@ type ClusterOptions struct {
 
 	// defaulted is set if InitialCluster was derived from other flags.
 	defaulted bool
+	// isOverridden is set if Join has taken the place of a given InitialCluster.
+	isOverridden bool
 }
 
 func newClusterOptions() *ClusterOptions {
@@ -50,6 +53,10 @@ func newClusterOptions() *ClusterOptions {
 // AddFlags registers the flags for these options with fs.
 func (o *ClusterOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.Var(&o.AdvertisePeerURLs, "initial-advertise-peer-urls", "URLs at which other members reach this one.")
+	fs.Var(&o.Join, "join",
+		"Peer URLs of a running cluster. A member without data adds itself to it, votes when it has caught up, and never "+
+			"founds a cluster. It needs the cluster's --initial-cluster-token, and takes its quota unless it has one. "+
+			"Takes the place of --initial-cluster and --initial-cluster-state, and can stay for good.")
 	fs.StringVar(&o.InitialCluster, "initial-cluster", o.InitialCluster,
 		"Members of a new cluster, as name=url,name=url; up to 7. (default ${name}=${initial-advertise-peer-urls})")
 	fs.StringVar(&o.ClusterState, "initial-cluster-state", o.ClusterState,
@@ -67,6 +74,14 @@ func (o *ClusterOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.IntVar(&o.MaxLearners, "max-learners", o.MaxLearners, "Maximum number of learners.")
 }
 
+// applyJoin drops the flags that --join takes the place of.
+func (o *ClusterOptions) applyJoin() {
+	if len(o.Join) > 0 && o.InitialCluster != "" && !o.defaulted {
+		o.InitialCluster = ""
+		o.isOverridden = true
+	}
+}
+
 // Complete fills in the values that depend on other flags.
 func (o *ClusterOptions) Complete(name string) {
 	if o.InitialCluster == "" {
@@ -82,6 +97,7 @@ func (o *ClusterOptions) Validate(name string) []error {
 		errs = append(errs, errors.New("--initial-advertise-peer-urls must not be empty"))
 	}
 	errs = append(errs, o.AdvertisePeerURLs.checkAdvertised("initial-advertise-peer-urls")...)
+	errs = append(errs, o.Join.checkAdvertised("join")...)
 	if o.ClusterState != clusterStateNew && o.ClusterState != clusterStateExisting {
 		errs = append(errs, fmt.Errorf("--initial-cluster-state must be %q or %q, not %q",
 			clusterStateNew, clusterStateExisting, o.ClusterState))
@@ -125,7 +141,11 @@ func (o *ClusterOptions) applyTo(c *CompletedConfig) {
 		c.InitialCluster = formatInitialCluster(initial)
 	}
 	c.InitialClusterToken = o.ClusterToken
-	c.NewCluster = o.ClusterState == clusterStateNew
+	c.NewCluster = o.ClusterState == clusterStateNew && len(o.Join) == 0
+	c.JoinURLs = o.Join.list()
+	if o.isOverridden {
+		c.Warnings = append(c.Warnings, "--initial-cluster has no effect with --join")
+	}
 	c.AutoJoin = o.AutoJoin
 	c.ForceNewCluster = o.ForceNewCluster
 	c.StrictReconfigCheck = o.StrictReconfigCheck

@@ -48,6 +48,8 @@ type CompletedConfig struct {
 	// NewCluster is set if the member should start a new cluster instead of joining one. It matters only if the member
 	// has no data.
 	NewCluster bool
+	// JoinURLs is --join. If it is set, NewCluster is not, and InitialCluster contains only this member.
+	JoinURLs []url.URL
 	// HeartbeatInterval is the length of a raft tick.
 	HeartbeatInterval time.Duration
 	// ElectionTimeout is at least five heartbeat intervals.

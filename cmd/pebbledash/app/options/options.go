@@ -127,6 +127,7 @@ func (o *Options) Complete(wasSet func(flag string) bool) CompletedOptions {
 	if o.HostAddress != nil {
 		host = cmp.Or(o.HostAddress(), host)
 	}
+	o.Cluster.applyJoin()
 	if o.Cluster.InitialCluster == "" {
 		o.Cluster.AdvertisePeerURLs.replaceLocalhost(host, o.Member.ListenPeerURLs, defaultPeerURL)
 	}
@@ -145,6 +146,7 @@ func (c CompletedOptions) Validate() []error {
 		c.o.Member.Validate(),
 		c.o.Cluster.Validate(c.o.Member.Name),
 		c.o.Discovery.Validate(c.o.Cluster.InitialCluster != "", old),
+		c.validateJoin(),
 		c.o.Groups.Validate(),
 		c.o.Client.Validate(),
 		c.o.HTTP.Validate(),
@@ -162,6 +164,14 @@ func (c CompletedOptions) Validate() []error {
 		c.validateLists(),
 		c.validateAuditWebhook(),
 	)
+}
+
+// validateJoin checks --join against the flags of other sections.
+func (c CompletedOptions) validateJoin() []error {
+	if len(c.o.Cluster.Join) > 0 && c.o.Discovery.Used() {
+		return []error{errors.New("--join cannot be combined with discovery, which founds a cluster; remove the --discovery flags")}
+	}
+	return nil
 }
 
 // validateListeners checks the listen URLs of all sections. Their addresses must not collide, and each TLS listener

@@ -96,9 +96,7 @@ func SameAddress(u, other url.URL) bool {
 func isWildcard(u url.URL) bool { return net.ParseIP(u.Hostname()).IsUnspecified() }
 
 // IsLocal reports whether only this machine can reach a listener.
-func IsLocal(u url.URL) bool {
-	return isUnix(u) || u.Hostname() == "localhost" || net.ParseIP(u.Hostname()).IsLoopback()
-}
+func IsLocal(u url.URL) bool { return member.IsLocalURL(u) }
 
 // Secure reports whether u asks for TLS.
 func Secure(u url.URL) bool { return u.Scheme == "https" || u.Scheme == "unixs" }

@@ -24,7 +24,7 @@ const (
 	etcdEnv   = "ETCD_"
 
 	// clusterFlagNames are the flags that a mirror obeys only after its promotion.
-	clusterFlagNames = "wal-dir force-new-cluster auto-join discovery discovery-srv discovery-endpoints"
+	clusterFlagNames = "wal-dir force-new-cluster join auto-join discovery discovery-srv discovery-endpoints"
 )
 
 // mirrorFlags are the flags of "mirror".
