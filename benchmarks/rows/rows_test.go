@@ -61,7 +61,7 @@ var unmeasured = map[string]string{
 	"migrate status": needsSecondCluster, "mirror": needsSecondCluster, "mirror compare": needsSecondCluster,
 	"mirror promote": needsSecondCluster, "mirror reset": needsSecondCluster, "mirror status": needsSecondCluster,
 	"check": needsConversion, "revert": needsConversion,
-	"members recover": needsLoss, "members repair": needsLoss, "members shrink": needsLoss,
+	"members recover": needsLoss, "members repair": needsLoss, "members retire": needsLoss, "members shrink": needsLoss,
 	"backup follow": neverEnds, "console": neverEnds,
 	"history apply": "make kube-undo measures it below a kube-apiserver",
 }

@@ -56,6 +56,9 @@ func (m *Member) bootstrap(ctx context.Context) (*datadir.Facts, error) {
 	if damage, ok := errors.AsType[*DamageError](err); ok {
 		damage.AtStart = true
 	}
+	if errors.Is(err, ErrRemoved) {
+		m.env.Fail(err)
+	}
 	if err != nil {
 		return nil, err
 	}

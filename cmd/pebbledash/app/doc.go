@@ -10,7 +10,7 @@
 //	server.go                  Run: the order of startup and shutdown
 //	discover.go                discovery of a new cluster's members
 //	datadir.go                 the data directory: checks before the first start, and advice after errors
-//	join.go                    who may add itself with --join, and the end of a removed member
+//	join.go                    who may add itself with --join
 //	systemd.go                 notifications to the service manager
 //	listen.go                  the server's sockets
 //	tls.go                     the server's certificates

@@ -42,9 +42,3 @@ func checkPeerPortAdmits(c *options.CompletedConfig, hasUsers, isShared bool) er
 	}
 	return nil
 }
-
-// logRemoval says why a removed member exits, and how it can return.
-func logRemoval(env *Env) {
-	env.Logger.Warn("this member was removed from its cluster, and does not return with this data directory",
-		"data_dir", env.Config.DataDir, "remedy", "disable its service; to add it again, move its files away, and start it with --join")
-}

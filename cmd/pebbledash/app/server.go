@@ -184,8 +184,7 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 		return cli.ErrRestart
 	}
 	if errors.Is(err, member.ErrRemoved) {
-		logRemoval(env)
-		return nil
+		return nil // It was removed while it joined, and has logged that.
 	}
 	if err != nil {
 		return ignoreIfCanceled(ctx, logger, fmt.Errorf("cannot start: %w", withRemedy(err, cfg.DataDir)))
@@ -233,7 +232,6 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server, onReady func()
 		case failure = <-served:
 			switch {
 			case errors.Is(failure, member.ErrRemoved):
-				logRemoval(env)
 				failure = nil // a removed member exits normally
 			case errors.Is(failure, migrate.ErrRestart):
 				failure = cli.ErrRestart

@@ -33,7 +33,7 @@ type Config struct {
 	// Exchange and Convert carry out the steps of these names. They may be nil.
 	Exchange, Convert func(context.Context) error
 	// OnRepair receives the progress of a repair. After its first call, Run does not open the directory any more, but returns
-	// ErrRestart. If OnRepair is nil, Run repairs nothing.
+	// ErrRestart. If OnRepair is nil, Run repairs nothing, and asks for no new place.
 	OnRepair func(peerapi.RepairStatus)
 	// Fatal is called if a write to the raft log fails.
 	Fatal func(error)
@@ -56,7 +56,10 @@ type Opened struct {
 // Run takes steps until a member can open the directory. It waits until ctx ends if that depends on other members. If a
 // person is needed, it returns an error with the remedy.
 func Run(ctx context.Context, cfg Config) (Opened, error) {
-	cfg.Intent.AutoRepair = cfg.Intent.AutoRepair && cfg.OnRepair != nil
+	if cfg.OnRepair == nil {
+		cfg.Intent.AutoRepair = false
+		cfg.Intent.JoinURLs = nil
+	}
 	b := &bootstrap{cfg: cfg, s: startup.Situation{Intent: cfg.Intent}}
 	defer b.responder.close()
 	step, err := b.run(ctx)

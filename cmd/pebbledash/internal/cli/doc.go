@@ -22,6 +22,7 @@
 //	members.go          "members wait" and "members shrink"
 //	members_recover.go  "members recover"
 //	members_repair.go   "members repair"
+//	members_retire.go   "members retire"
 //	quota.go            the "quota" commands
 //	quota_list.go       finds quotas that are too small or lost, for these and other commands
 //	revert.go           "revert"

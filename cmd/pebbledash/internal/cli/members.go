@@ -12,19 +12,24 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/connect"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/shrink"
+	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // newMembersCommand returns the commands about members that etcdctl lacks.
 func newMembersCommand(environ []string) *cobra.Command {
-	cmd := subcommand.New("members", "Wait for a cluster, shrink it, permit a repair, or recover from a lost quorum")
-	cmd.AddCommand(newMembersWait(), newMembersShrink(environ), newMembersRepair(environ), newMembersRecover())
-	subcommand.RefuseUnknownSubcommands(cmd, "use etcdctl member to list, add or remove single members")
+	cmd := subcommand.New("members", "Wait for a cluster, retire members, permit a repair, or recover from a lost quorum")
+	cmd.AddCommand(newMembersWait(), newMembersRetire(environ), newMembersShrink(environ), newMembersRepair(environ), newMembersRecover())
+	subcommand.RefuseUnknownSubcommands(cmd, "a new member adds itself with --join, and etcdctl member list shows all")
 	return cmd
 }
 
@@ -160,6 +165,34 @@ func newMembersShrink(environ []string) *cobra.Command {
 		})
 	}
 	return cmd
+}
+
+// explainNoQuorum returns the error of a command that needs a quorum. It replaces a timeout with its cause.
+func explainNoQuorum(ctx context.Context, cfg dial.Config, failure error) error {
+	const remedy = `start the other members, and see "pebbledash status"; if most are lost for good, see docs/operations/lost-quorum.md`
+	if !shrink.IsTransient(failure) {
+		return connect.MemberError{Err: failure}
+	}
+	cfg.User = "" // A login needs a quorum.
+	cfg.AllowNoQuorum = true
+	var leader uint64
+	conn, err := dial.First(ctx, cfg, func(ctx context.Context, conn *grpc.ClientConn) error {
+		ctx, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
+		defer cancel()
+		answer, _ := pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{}) // It may need the login.
+		leader = answer.GetLeader()
+		return nil
+	})
+	switch {
+	case err == nil && leader == 0:
+		return errors.Join(errors.New("the cluster has no quorum, which this command needs: "+remedy), conn.Close())
+	case err == nil:
+		return errors.Join(connect.MemberError{Err: failure}, conn.Close())
+	case status.Code(err) == codes.DeadlineExceeded:
+		return fmt.Errorf("no member answers at %s; a member that has started without a quorum serves no clients: check the "+
+			"endpoints, %s", strings.Join(cfg.Endpoints, ", "), remedy)
+	}
+	return connect.MemberError{Err: failure}
 }
 
 // mayExist returns false only if DNS denies that the host exists.

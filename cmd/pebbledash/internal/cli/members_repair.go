@@ -61,7 +61,7 @@ func permitRepair(ctx context.Context, cfg dial.Config, request *memberpb.Permit
 		return nil, errors.New("the server cannot permit repairs, because it is etcd or a Pebbledash before v0.4.0; " +
 			"replace the member instead (etcdctl member remove, etcdctl member add)")
 	case err != nil:
-		return nil, connect.MemberError{Err: err}
+		return nil, explainNoQuorum(ctx, cfg, err)
 	}
 	return permit, conn.Close()
 }

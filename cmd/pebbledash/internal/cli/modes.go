@@ -71,6 +71,7 @@ func commandModes() map[string][]mode {
 
 		"members recover": {{uses: "dry-run"}},
 		"members repair":  {{uses: connect.ClientFlagNames + "dry-run"}},
+		"members retire":  {{uses: connect.ClientFlagNames + "dry-run"}},
 		"members shrink":  {{uses: connect.ClientFlagNames + "keep timeout settle if-resolves dry-run"}},
 		"migrate":         migrateModes(""),
 		"migrate abort":   {{uses: toFlagNames + "dry-run"}},

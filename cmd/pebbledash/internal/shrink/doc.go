@@ -1,8 +1,9 @@
 // Package shrink removes members from a running cluster before their processes are stopped. "pebbledash members shrink"
-// calls it.
+// and "pebbledash members retire" call it.
 //
 // Invariants:
 //
-//  1. A voter is removed only while every voter that stays answers and has a leader.
+//  1. [Step] removes a voter only while every voter that stays answers and has a leader. [Retirement.Finish] removes one
+//     that serves only while a majority of them does.
 //  2. Each step starts from the cluster's current members, so it may be repeated or interrupted.
 package shrink

@@ -15,9 +15,8 @@ import (
 // Plan returns descriptions of the members that repeated calls of [Step] would remove.
 func Plan(ctx context.Context, cfg dial.Config, keep []string) (names []string, err error) {
 	err = withLeaving(ctx, cfg, keep, func(conn *grpc.ClientConn, leaving []*pb.Member) error {
-		// Listing the users needs the same role as removing a member.
-		if _, err := pb.NewAuthClient(conn).UserList(ctx, &pb.AuthUserListRequest{}); err != nil {
-			return fmt.Errorf("cannot confirm the role root, which the removal of members needs: %w", err)
+		if err := checkRoot(ctx, conn); err != nil {
+			return err
 		}
 		for _, m := range leaving {
 			names = append(names, describe(m))
@@ -46,13 +45,26 @@ func Step(ctx context.Context, cfg dial.Config, keep []string) (removed string, 
 
 func describe(m *pb.Member) string { return fmt.Sprintf("member %x (%s)", m.ID, m.Name) }
 
-// withLeaving calls fn with the members that are not in keep, if there are any, and if the others serve.
-func withLeaving(ctx context.Context, cfg dial.Config, keep []string, fn func(*grpc.ClientConn, []*pb.Member) error) error {
-	var list *pb.MemberListResponse
-	conn, err := dial.First(ctx, cfg, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
+// listMembers returns the current members, and the connection to the one that has answered.
+func listMembers(ctx context.Context, cfg dial.Config) (conn *grpc.ClientConn, list *pb.MemberListResponse, err error) {
+	conn, err = dial.First(ctx, cfg, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
 		list, err = pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
 		return err
 	})
+	return conn, list, err
+}
+
+// checkRoot returns an error unless the caller may remove members. Listing the users needs the same role.
+func checkRoot(ctx context.Context, conn *grpc.ClientConn) error {
+	if _, err := pb.NewAuthClient(conn).UserList(ctx, &pb.AuthUserListRequest{}); err != nil {
+		return fmt.Errorf("cannot confirm the role root, which the removal of members needs: %w", err)
+	}
+	return nil
+}
+
+// withLeaving calls fn with the members that are not in keep, if there are any, and if the others serve.
+func withLeaving(ctx context.Context, cfg dial.Config, keep []string, fn func(*grpc.ClientConn, []*pb.Member) error) error {
+	conn, list, err := listMembers(ctx, cfg)
 	if err != nil {
 		return err
 	}
