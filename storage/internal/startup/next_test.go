@@ -120,6 +120,18 @@ var changes = map[string]func(*Situation){
 		s.Join = true
 		s.AutoJoin = true
 	},
+	"--join=b,c": func(s *Situation) {
+		s.Claim = identity.NewClaim("a", nil, "a=http://a:1", "token")
+		s.Join = true
+		s.JoinURLs = []string{"http://a:1", "http://b:1", "http://c:1"}
+		s.NamesCluster = false
+	},
+	"only-itself": func(s *Situation) { s.JoinURLs = s.JoinURLs[:1] },
+	"other-token": func(s *Situation) { s.Token = "other" },
+	"other-name":  func(s *Situation) { s.Name = "d" },
+	"b-foreign":   func(s *Situation) { s.Peers[0].ClusterID = 5 },
+	"b-restored":  func(s *Situation) { s.Peers[0].Origin.Revision = 9 },
+	"b-local":     func(s *Situation) { s.Peers[0].Members[0].PeerURLs = []string{"http://localhost:2380"} },
 	"--no-repair": func(s *Situation) { s.AutoRepair = false },
 	"--hold":      func(s *Situation) { s.HoldsLayout = true },
 	"--new-token": func(s *Situation) { s.Claim = identity.NewClaim("a", nil, initial, "new") },
@@ -291,6 +303,25 @@ func TestNext(t *testing.T) {
 		{"empty --join all-down", Refuse, "cannot reach"},
 		{"empty --auto-join all-down", Wait, "start the other members"},
 		{"empty --auto-join unlisted", Replace, ""},
+
+		{"--join=b,c other-token", Open, ""},
+		{"blank --join=b,c all-down", Clear, ""},
+		{"empty --join=b,c unasked", Ask, ""},
+		{"empty --join=b,c only-itself", Refuse, "never founds"},
+		{"empty --join=b,c all-down", Wait, "not their client URLs"},
+		{"empty --join=b,c all-emptied", Wait, "never founds"},
+		{"empty --join=b,c unlisted", Replace, ""},
+		{"empty --join=b,c unlisted --no-repair", Replace, ""},
+		{"empty --join=b,c unlisted other-token", Refuse, "another --initial-cluster-token"},
+		{"empty --join=b,c unlisted b-foreign", Wait, "different clusters"},
+		{"empty --join=b,c unlisted b-restored", Wait, "different clusters"},
+		{"empty --join=b,c unlisted b-local", Wait, "other machines cannot reach"},
+		{"empty --join=b,c never-served", Initialize, ""},
+		{"empty --join=b,c", RecordRepair, ""},
+		{"empty --join=b,c other-name", Refuse, "has this member's peer URL"},
+		{"empty --join=b,c unmounted", Refuse, "members repair a"},
+		{"empty --join=b,c said-emptied --no-repair other-token", Refuse, "another --initial-cluster-token"},
+		{"empty --join=b,c said-emptied replacing b-foreign", Wait, "different clusters"},
 
 		{"empty", RecordRepair, ""},
 		{"empty --other-dir", Refuse, "check --data-dir"},

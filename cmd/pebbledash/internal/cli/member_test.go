@@ -35,6 +35,7 @@ func TestCommandsNameMissingTLSFlags(t *testing.T) {
 		"find -n shop --endpoints=":                             "",
 		"members shrink --keep=a --dry-run --endpoints=":        "",
 		"members repair a --endpoints=":                         "",
+		"members retire a --endpoints=":                         "",
 		"check --endpoints=":                                    "",
 		"status --endpoints=":                                   "",
 		"console ":                                              "",
@@ -50,6 +51,16 @@ func TestRepairNeedsARefusal(t *testing.T) {
 	endpoints := "--endpoints=" + startSingle(t)
 	for name, want := range map[string]string{"default": "member default is running on its files", "b": `0 members have the name "b"`} {
 		code, stdout, stderr := runMain(t, nil, "members", "repair", name, endpoints)
+		require.Equal(t, exitFailed, code)
+		require.Empty(t, stdout)
+		require.Contains(t, stderr, want)
+	}
+}
+
+func TestRetireRefusesMistakes(t *testing.T) {
+	endpoints := "--endpoints=" + startSingle(t)
+	for name, want := range map[string]string{"default": "is the only voter", "b": `no member has the name or ID "b"; the members are "default"`} {
+		code, stdout, stderr := runMain(t, nil, "members", "retire", name, endpoints)
 		require.Equal(t, exitFailed, code)
 		require.Empty(t, stdout)
 		require.Contains(t, stderr, want)
