@@ -205,7 +205,7 @@ damage:
 		$(SUITE) ./storage/member -parallel 4 -run $$part -all-cells; \
 	done
 mishaps: build peers
-	$(SUITE) $(E2E)/mishaps -parallel 8 -run '$(or $(MISHAPS),TestSequences|TestContainers)' -sequences $(or $(SEQUENCES),200)
+	$(SUITE) $(E2E)/mishaps -parallel 8 -run '$(or $(MISHAPS),TestSequences|TestContainers|TestJoins)' -sequences $(or $(SEQUENCES),200)
 mirrors: build peers
 	$(SUITE) $(E2E)/mirror -run TestSequences -sequences $(or $(SEQUENCES),60)
 mutants:

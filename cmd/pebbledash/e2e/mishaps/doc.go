@@ -24,6 +24,12 @@
 // tmpfs in a user namespace, so no disk turns into memory.
 // Without namespaces it is skipped.
 //
+// TestJoins adds members with --join and retires them, with kills, repeats and wrong addresses. A client writes to every
+// host all the time. It checks:
+//
+//  10. After each step every member has every write that any host has acknowledged. So no second cluster has taken one.
+//  11. The voters are exactly those that have joined, and were not retired. A stranger and a retired member stay out.
+//
 // # Files
 //
 //	mishaps_test.go           TestSequences: what a seed draws, and the comparison with etcd
@@ -32,6 +38,7 @@
 //	volumes_test.go           copies and damage of files, and what salvage finds in them
 //	remedies_test.go          the operator who follows the members' advice
 //	commands_test.go          fixed sequences for single commands
+//	joins_test.go             TestJoins
 //	containers_linux_test.go  TestContainers: what a seed draws
 //	mounts_linux_test.go      disks, volumes and mount namespaces
 //	fleet_linux_test.go       the supervisor, and the checks that always apply

@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
-var sequences = flag.Int("sequences", 4, "the number of sequences of TestSequences, and of TestContainers")
+var sequences = flag.Int("sequences", 4, "the number of sequences of TestSequences, and of TestContainers; TestJoins runs half as many")
 
 // A sequence is all that is drawn from one seed.
 type sequence struct {

@@ -45,8 +45,8 @@ type host struct {
 	launcher []string
 	content
 	program, cluster, state, token string
-	// mistake holds a wrong flag.
-	mistake []string
+	// flags holds further flags, and mistake a wrong one.
+	flags, mistake []string
 	// isWanted is set while the member is meant to run. A supervisor then restarts it.
 	isWanted bool
 	process  *subprocess.Process
@@ -147,7 +147,7 @@ func (s *site) start(h *host, more ...string) {
 	flags := slices.Concat(s.identityFlags(h), []string{
 		"--listen-client-urls=" + h.client, "--advertise-client-urls=" + h.client, "--listen-peer-urls=" + h.peer,
 		"--listen-metrics-urls=" + h.metrics, "--initial-cluster-state=" + h.state, "--election-timeout=500",
-	}, h.mistake, more)
+	}, h.flags, h.mistake, more)
 	h.logPath = filepath.Join(s.dir, s.unique(h.name+".log."))
 	var err error
 	h.process, err = subprocess.Start(h.name, h.command(flags...), h.logPath)
