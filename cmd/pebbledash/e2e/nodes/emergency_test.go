@@ -56,10 +56,10 @@ func TestEmergencies(t *testing.T) {
 
 	l.step("lose a node")
 	lose := shell + "stop_control_plane; systemctl stop kubelet; mv /var/lib/etcd/member /root/"
-	remove := shell + l.blocks(replacePage, "kubeadm")[0]
+	remove := l.blocks(replacePage, "kubeadm")
 	force := shell + l.blocks(quorumPage, "kubeadm")[0]
 	l.on(3, lose)
-	l.on(1, "node=n3\n"+remove+"kubectl create configmap later")
+	l.on(1, "node=n3\n"+shell+remove[0]+remove[1]+"kubectl create configmap later")
 	requireCluster(2, "saved", "later")
 	_, err := l.try(1, force)
 	require.ErrorContains(t, err, "the member refuses")
@@ -68,7 +68,7 @@ func TestEmergencies(t *testing.T) {
 	l.on(2, lose)
 	l.on(1, until("curl -sf 127.0.0.1:2381/quorum/lost")+force)
 	requireCluster(1, "saved", "later")
-	l.on(1, "node=n2\n"+remove)
+	l.on(1, "node=n2\n"+shell+remove[1])
 	l.on(2, "kubeadm reset --force --skip-phases=remove-etcd-member")
 	l.join(2)
 	requireCluster(2, "saved", "later")
