@@ -174,19 +174,19 @@ func IsServedByUs(ctx context.Context, urls []string, cfg peer.DialConfig) bool 
 func CheckNoEtcdPeer(ctx context.Context, cfg *member.Config) error {
 	ctx, cancel := cfg.Dial().WithTimeout(ctx, etcdTimeout, cfg.FirstPeers()...)
 	defer cancel()
-	flag := "--initial-cluster"
-	if len(cfg.JoinURLs) > 0 {
-		flag = "--join"
-	}
 	asks, ctx := errgroup.WithContext(ctx)
 	for _, u := range cfg.FirstPeers() {
 		asks.Go(func() error {
 			if !peer.IsEtcd(ctx, u, cfg.Dial()) {
 				return nil
 			}
-			return fmt.Errorf("the member at %s in %s runs etcd, and Pebbledash cannot be in one cluster with "+
+			if len(cfg.JoinURLs) > 0 {
+				return fmt.Errorf("--join needs peer URLs of Pebbledash, but %s is a client URL, or belongs to etcd: see the peer "+
+					"URLs in etcdctl member list; etcd must be converted or migrated first", u)
+			}
+			return fmt.Errorf("the member at %s in --initial-cluster runs etcd, and Pebbledash cannot be in one cluster with "+
 				"etcd: run etcd here too; then start Pebbledash on the data directories of all members, which converts "+
-				"them, or use \"pebbledash migrate\"", u, flag)
+				"them, or use \"pebbledash migrate\"", u)
 		})
 	}
 	return asks.Wait()

@@ -124,7 +124,7 @@ func newGrowth(t *testing.T, program *server.Binary, seed uint64) *growth {
 
 // keepWriting writes to one host, whatever runs there. So a second cluster acknowledges keys that the first one lacks.
 func (g *growth) keepWriting(ctx context.Context, name string, client *clientv3.Client) {
-	for i := 0; clock.Sleep(ctx, clock.Real{}, 50*time.Millisecond) == nil; i++ {
+	for i := 0; clock.Sleep(ctx, clock.Real{}, 100*time.Millisecond) == nil; i++ {
 		key := fmt.Sprintf("/registry/%s/%s/%d", []string{"pods", "leases", "secrets"}[i%3], name, i)
 		putCtx, cancel := context.WithTimeout(ctx, patience)
 		_, err := client.Put(putCtx, key, key)
@@ -271,7 +271,7 @@ func (g *growth) joinAtWrongAddress() {
 	case 2:
 		h.setJoin(&host{peer: member.client})
 		g.start(h)
-		g.awaitLog(h, "not their client URLs")
+		g.awaitLog(h, "client URL")
 	default:
 		h.setJoin(h)
 		g.start(h)

@@ -41,7 +41,7 @@ NAME is the member's name or ID. The command needs a quorum, and the same rights
 		defer cancel()
 		r, err := shrink.PlanRetirement(ctx, cfg, args[0])
 		if err != nil {
-			return explainNoQuorum(ctx, cfg, err)
+			return explainNoQuorum(cmd.Context(), cfg, err)
 		}
 		if *dryRun {
 			return printRetirement(cmd.OutOrStdout(), "would retire", r)
