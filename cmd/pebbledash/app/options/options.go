@@ -239,7 +239,8 @@ func (c CompletedOptions) Config() *CompletedConfig {
 	c.o.Noop.applyTo(cfg)
 	c.o.Obsolete.applyTo(cfg)
 	visitFlags(c.o.flags, func(flag *pflag.Flag) {
-		if warning := flagforms.Warning(flag); warning != "" {
+		isOverridden := flag.Name == "initial-cluster" && c.o.Cluster.isOverridden
+		if warning := flagforms.Warning(flag); warning != "" && !isOverridden {
 			cfg.Warnings = append(cfg.Warnings, warning)
 		}
 	})

@@ -187,7 +187,7 @@ func explainNoQuorum(ctx context.Context, cfg dial.Config, failure error) error 
 	case err == nil && leader == 0:
 		return errors.Join(errors.New("the cluster has no quorum, which this command needs: "+remedy), conn.Close())
 	case err == nil:
-		return errors.Join(connect.MemberError{Err: failure}, conn.Close())
+		return errors.Join(fmt.Errorf("%w; the cluster has a leader now, so repeat the command", connect.MemberError{Err: failure}), conn.Close())
 	case status.Code(err) == codes.DeadlineExceeded:
 		return fmt.Errorf("no member answers at %s; a member that has started without a quorum serves no clients: check the "+
 			"endpoints, %s", strings.Join(cfg.Endpoints, ", "), remedy)
