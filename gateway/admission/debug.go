@@ -40,7 +40,7 @@ func (l *Limiter) dump(to io.Writer) {
 	fmt.Fprint(w, "\nPriorityLevel\tResource\tClient\tWaiting\n")
 	for i, g := range gates {
 		for _, f := range slices.SortedFunc(maps.Keys(flows[i]), flow.compare) {
-			fmt.Fprintf(w, "%s\t%s\t%s\t%d\n", g.name, f.resource, f.client, flows[i][f])
+			fmt.Fprintf(w, "%s\t%s\t%s\t%d\n", g.name, labelOf(f.resource), f.client, flows[i][f])
 		}
 	}
 	fmt.Fprint(w, "\nPriorityLevel\tResource\tExecuting\tSeats\tWaiting\tDispatched\tRejected\n")
@@ -48,7 +48,7 @@ func (l *Limiter) dump(to io.Writer) {
 		for c := range r.counts {
 			n := &r.counts[c]
 			if numRejected := n.totalRejected(); n.dispatched.Load()+n.waiting.Load()+numRejected > 0 {
-				fmt.Fprintf(w, "%s\t%s\t%d\t%d\t%d\t%d\t%d\n", Class(c), r.name,
+				fmt.Fprintf(w, "%s\t%s\t%d\t%d\t%d\t%d\t%d\n", Class(c), labelOf(r.name),
 					n.executing.Load(), n.seats.Load(), n.waiting.Load(), n.dispatched.Load(), numRejected)
 			}
 		}
@@ -56,7 +56,7 @@ func (l *Limiter) dump(to io.Writer) {
 	fmt.Fprint(w, "\nResource\tKeys\tBytesOfOne\tKeysInPart\tBytesOfOneInPart\n")
 	for _, r := range l.allResources() {
 		if r.wholeEstimate.keys.Load()+r.partialEstimate.keys.Load() > 0 {
-			fmt.Fprintf(w, "%s\t%d\t%d\t%d\t%d\n", r.name,
+			fmt.Fprintf(w, "%s\t%d\t%d\t%d\t%d\n", labelOf(r.name),
 				r.wholeEstimate.keys.Load(), r.wholeEstimate.bytes.Load(), r.partialEstimate.keys.Load(), r.partialEstimate.bytes.Load())
 		}
 	}

@@ -842,6 +842,24 @@ pebbledash_flowcontrol_current_inqueue_requests{priority_level="mutating",resour
 	})
 }
 
+// Keys can be anything, and two series with the same labels would fail the whole scrape.
+func TestMetricsHaveKubectlNames(t *testing.T) {
+	reg := prometheus.NewRegistry()
+	l := newLimiter(t, Config{MaxInflight: 8, MaxMutatingInflight: 8, Registerer: reg})
+	for _, key := range []string{"minions/a", "nodes/a", "services/specs/a", "example.com/widgets/a", "widgets.example.com"} {
+		require.NoError(t, serve(t.Context(), l, put("/registry/"+key), func() {}))
+	}
+	require.NoError(t, testutil.GatherAndCompare(reg, strings.NewReader(`
+# HELP pebbledash_flowcontrol_dispatched_requests_total Requests that were admitted.
+# TYPE pebbledash_flowcontrol_dispatched_requests_total counter
+pebbledash_flowcontrol_dispatched_requests_total{priority_level="mutating",resource="nodes"} 1
+pebbledash_flowcontrol_dispatched_requests_total{priority_level="mutating",resource="nodes/"} 1
+pebbledash_flowcontrol_dispatched_requests_total{priority_level="mutating",resource="services"} 1
+pebbledash_flowcontrol_dispatched_requests_total{priority_level="mutating",resource="widgets.example.com"} 1
+pebbledash_flowcontrol_dispatched_requests_total{priority_level="mutating",resource="widgets.example.com/"} 1
+`), "pebbledash_flowcontrol_dispatched_requests_total"))
+}
+
 func BenchmarkUncontended(b *testing.B) {
 	l, err := New(Config{MaxInflight: 400, MaxMutatingInflight: 200})
 	require.NoError(b, err)

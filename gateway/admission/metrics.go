@@ -74,9 +74,10 @@ func (c collector) Collect(to chan<- prometheus.Metric) {
 	}
 	kinds := map[string]int64{"mutating": 0, "readOnly": 0}
 	for _, r := range c.allResources() {
+		name := labelOf(r.name)
 		for class := range r.counts {
 			n := &r.counts[class]
-			labels := []string{Class(class).String(), r.name}
+			labels := []string{Class(class).String(), name}
 			if n.dispatched.Load() == 0 && n.waiting.Load() == 0 && n.totalRejected() == 0 {
 				continue
 			}

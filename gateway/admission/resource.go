@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // maxResources limits how many resources are tracked separately. Kubernetes has about eighty built-in ones.
@@ -64,7 +66,7 @@ func (l *Limiter) addResource(name string, limit int) *resource {
 	}
 	r := &resource{name: name}
 	if limit > 0 {
-		r.gate = newGate("resource "+name, limit, l.clock)
+		r.gate = newGate("resource "+labelOf(name), limit, l.clock)
 	}
 	updated := maps.Clone(resources)
 	updated[name] = r
@@ -103,6 +105,20 @@ func isSafeLabel(name []byte) bool {
 	return len(name) > 0 && len(name) <= maxNameBytes && bytes.IndexFunc(name, func(r rune) bool {
 		return (r < 'a' || r > 'z') && (r < '0' || r > '9') && !strings.ContainsRune(".-/", r)
 	}) < 0
+}
+
+// labelOf returns what metrics and dumps call the resource at a path: kubectl's name, such as "nodes" for "minions". A path
+// at which Kubernetes stores nothing, such as "nodes", gets a trailing slash instead, so that no two labels are equal.
+func labelOf(path string) string {
+	name := route.KubectlName(path)
+	literal := name
+	if resource, group, ok := strings.Cut(name, "."); ok {
+		literal = group + "/" + resource
+	}
+	if stored, err := route.PathOf(literal); err != nil || stored != path {
+		return path + "/"
+	}
+	return name
 }
 
 // allResources returns the resources, sorted by name.

@@ -10,6 +10,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // counts is the set of counters behind the hub's metrics. Prometheus reads them at scrape time.
@@ -140,9 +142,10 @@ func (rs *resources) resourcesToReport() map[string][]*resource {
 	byName := map[string][]*resource{}
 	for _, r := range all {
 		isInactive := r.activity() == 0 && r.buffer.bytes.Load() == 0 // Preloaded events are no activity.
-		hasRoom := len(byName) < maxReportedResources || byName[r.name] != nil
-		if !isInactive && hasRoom && len(r.name) <= maxLabelBytes && utf8.ValidString(r.name) {
-			byName[r.name] = append(byName[r.name], r)
+		name := route.KubectlName(r.name)
+		hasRoom := len(byName) < maxReportedResources || byName[name] != nil
+		if !isInactive && hasRoom && len(name) <= maxLabelBytes && utf8.ValidString(name) {
+			byName[name] = append(byName[name], r)
 		}
 	}
 	return byName

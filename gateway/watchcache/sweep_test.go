@@ -49,7 +49,7 @@ func TestMetricsOfManyResources(t *testing.T) {
 	r.hub.Sweep()
 	r.put("/registry/pods/default/a=2", "/registry/a.example.com/late/a=2")
 	r.hub.Sweep()
-	require.Equal(t, []string{"a.example.com/late", "pods"}, scrape(t, reg))
+	require.Equal(t, []string{"late.a.example.com", "pods"}, scrape(t, reg))
 	require.Len(t, *r.hub.resources.byPath.Load(), 2)
 }
 

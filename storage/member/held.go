@@ -32,7 +32,7 @@ type heldWrites struct {
 	seconds *prometheus.CounterVec
 
 	mu sync.Mutex // guards the field below. No other lock is taken while it is held
-	// lastLogged has an entry for each value of the metric's label.
+	// lastLogged has an entry for each result of label.
 	lastLogged map[string]time.Time
 }
 
@@ -55,15 +55,16 @@ func (h *heldWrites) add(group string, op evaluate.Op, numWaiting int, d time.Du
 		name, _ = h.planes.ResourceOf(key)
 	}
 	resource, shouldLog := h.label(name)
+	resource = route.KubectlName(resource)
 	h.seconds.WithLabelValues(resource).Add(d.Seconds())
 	if shouldLog {
 		h.logger.Warn("holding back the writes of a resource, because they come faster than the cluster can store them",
-			"resource", route.KubectlName(resource), "prefix", string(plane), "group", group, "waiting", numWaiting,
+			"resource", resource, "prefix", string(plane), "group", group, "waiting", numWaiting,
 			"remedy", "slow down the client that writes this resource, or give the members faster disks, links or processors")
 	}
 }
 
-// label returns the metric's label for a resource, and reports whether a log line about it is due.
+// label returns the path under which a resource is counted, and reports whether a log line about it is due.
 func (h *heldWrites) label(name []byte) (resource string, shouldLog bool) {
 	now := h.clock.Now()
 	h.mu.Lock()

@@ -26,6 +26,8 @@ func TestHeldResourcesAreBounded(t *testing.T) {
 	hold("outside")
 	require.InDelta(t, 2, testutil.ToFloat64(h.seconds.WithLabelValues(otherResource)), 0)
 	require.Equal(t, 1, strings.Count(log.String(), "\n"), "the log is not throttled")
+	hold("/registry/minions/a")
+	require.InDelta(t, 1, testutil.ToFloat64(h.seconds.WithLabelValues("nodes")), 0)
 	for i := range 2 * maxHeldResources {
 		hold(fmt.Sprintf("/registry/example.com/r%d/a", i))
 	}

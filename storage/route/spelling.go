@@ -26,10 +26,11 @@ const builtinResources = `
 var shortNames = map[string]string{
 	"cj": "cronjobs", "cm": "configmaps", "crd": "customresourcedefinitions", "crds": "customresourcedefinitions",
 	"csr": "certificatesigningrequests", "deploy": "deployments", "ds": "daemonsets", "ep": "endpoints", "ev": "events",
-	"hpa": "horizontalpodautoscalers", "ing": "ingresses", "limits": "limitranges", "netpol": "networkpolicies",
+	"hpa": "horizontalpodautoscalers", "ing": "ingresses", "ip": "ipaddresses", "limits": "limitranges", "netpol": "networkpolicies",
 	"no": "nodes", "ns": "namespaces", "pc": "priorityclasses", "pdb": "poddisruptionbudgets", "po": "pods",
 	"pv": "persistentvolumes", "pvc": "persistentvolumeclaims", "quota": "resourcequotas", "rc": "replicationcontrollers",
 	"rs": "replicasets", "sa": "serviceaccounts", "sc": "storageclasses", "sts": "statefulsets", "svc": "services",
+	"vac": "volumeattributesclasses",
 }
 
 // plurals maps the plural, singular and short names of the built-in resources to their plurals.
@@ -186,7 +187,7 @@ func WithoutVersion(name string) string {
 }
 
 // KubectlName returns what kubectl calls the resource at a path below --etcd-prefix, such as "nodes" for "minions" and
-// "widgets.example.com" for "example.com/widgets". Use it in all texts for people. Metrics have the paths as labels.
+// "widgets.example.com" for "example.com/widgets". Use it in all texts for people, and in the labels of metrics.
 func KubectlName(path string) string {
 	name := Prefix("/").ResourceName(path)
 	if group, resource, ok := strings.Cut(name, "/"); ok {

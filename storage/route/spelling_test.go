@@ -21,11 +21,13 @@ func TestSpellings(t *testing.T) {
 		"storageclasses":      "storageclass storageclasses.storage.k8s.io",
 		"deployments":         "deployments.apps apps/deployments deployment.apps Apps/Deployment deployments.v1.apps",
 		"leases":              "lease leases.coordination.k8s.io coordination.k8s.io/leases",
+		"ipaddresses":         "ip ipaddress",
 		"events":              "event /events events.events.k8s.io events.k8s.io/events",
 		"example.com/widgets": "widgets.example.com example.com/widgets Widgets.Example.com",
 
 		"apiextensions.k8s.io/customresourcedefinitions": "crd customresourcedefinition customresourcedefinitions.apiextensions.k8s.io",
 		"apiregistration.k8s.io/apiservices":             "apiservice apiservices.apiregistration.k8s.io apiregistration.k8s.io/apiservices",
+		"volumeattributesclasses":                        "vac",
 		"serving.knative.dev/services":                   "services.serving.knative.dev",
 		"v2.example.com/gadgets":                         "gadgets.v2.example.com",
 	} {

@@ -137,7 +137,7 @@ func (m *metrics) addMethods(cfg *Config, services map[string]grpc.ServiceInfo) 
 			if service == "etcdserverpb.KV" && slices.Contains(keyedMethods, method.Name) {
 				mm.resourceIndex = resourceIndex
 				for _, name := range resourceIndex.Names() {
-					mm.resources = append(mm.resources, byResource.WithLabelValues(method.Name, name))
+					mm.resources = append(mm.resources, byResource.WithLabelValues(method.Name, route.KubectlName(name)))
 				}
 			}
 			m.methods[mm.method] = mm

@@ -70,7 +70,7 @@ func TestOperatorLearnsWhoseWritesAreHeld(t *testing.T) {
 		c.compare(fewBytes, widgetStorm)
 		held := r.heldSeconds(c.t)
 		require.Len(c.t, held, 1)
-		require.Greater(c.t, held["example.com/widgets"], 1.0)
+		require.Greater(c.t, held["widgets.example.com"], 1.0)
 		require.Contains(c.t, r.logText(), "resource=widgets.example.com prefix=/registry/ group=core")
 	})
 }

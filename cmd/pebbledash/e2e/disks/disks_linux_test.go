@@ -134,6 +134,6 @@ func TestLimitIsFound(t *testing.T) {
 		_, err := c.Put(ctx, leaseKey, "renewed")
 		limit := metric(ctx, s, `pebbledash_headroom_limit_bytes{disk="data",source="measured"}`)
 		return err == nil && limit > 0.7*bytesPerSecond && limit < 1.3*bytesPerSecond &&
-			metric(ctx, s, `pebbledash_member_held_writes_seconds_total{resource="example.com/widgets"}`) > 0
+			metric(ctx, s, `pebbledash_member_held_writes_seconds_total{resource="widgets.example.com"}`) > 0
 	}, hangTimeout, pollInterval)
 }
