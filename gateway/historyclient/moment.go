@@ -40,6 +40,12 @@ func normalize(text string) string {
 // IsNow reports whether text is the moment "now".
 func IsNow(text string) bool { return strings.EqualFold(normalize(text), "now") }
 
+// nowMillis represents "now" by a time that is later than any member's clock.
+const nowMillis = 1 << 52
+
+// IsNowMoment reports whether m is what ParseMoment returns for "now".
+func IsNowMoment(m *historypb.Moment) bool { return m.GetTime() == nowMillis }
+
 // ParseMoment parses one of the forms in [MomentHelp], and returns nil for "". A time of day means its most recent
 // occurrence.
 func ParseMoment(text string, now time.Time) (*historypb.Moment, error) {
@@ -47,8 +53,7 @@ func ParseMoment(text string, now time.Time) (*historypb.Moment, error) {
 		return nil, nil
 	}
 	if text = normalize(text); IsNow(text) {
-		// Represent "now" by a time that is later than any member's clock.
-		return &historypb.Moment{At: &historypb.Moment_Time{Time: 1 << 52}}, nil
+		return &historypb.Moment{At: &historypb.Moment_Time{Time: nowMillis}}, nil
 	}
 	if rev, err := strconv.ParseInt(text, 10, 64); err == nil {
 		if rev < 1 {

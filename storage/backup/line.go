@@ -74,6 +74,19 @@ const minForgetfulPause = time.Hour
 // maxRevisionsPerSecond is more than a cluster sustains. A restore raises the revision faster, by the clock.
 const maxRevisionsPerSecond = 50_000
 
+// minRaisedRevision is below all results of mvcc.RevisionAbove since the year 2002, and above all that a cluster counts.
+const minRaisedRevision = 1e14
+
+// IsAfterRaise reports whether a cluster that has the given revision now was restored or promoted before p.Time, and has
+// jumped over p.Revision then. p is then a point of another cluster. A false result proves nothing.
+func (p Point) IsAfterRaise(revision int64, now time.Time) bool {
+	// The extra minute allows for clocks that differ.
+	elapsed := max(now.Sub(p.Time), 0) + time.Minute
+	hasJumped := (revision-p.Revision)/maxRevisionsPerSecond > int64(elapsed.Seconds())
+	// A raised revision tells the time of the raise, or a little later.
+	return hasJumped && revision >= minRaisedRevision && revision < mvcc.RevisionAbove(0, p.Time)
+}
+
 // resumes reports whether l seems to go on from an earlier line of the same cluster. After a long pause between backups,
 // the members cannot confirm a line, so the next backup begins a new one.
 func (l *Line) resumes(earlier *Line) bool {

@@ -160,7 +160,7 @@ func (c *Catalog) At(ctx context.Context, lineName string, target Point) (*Plan,
 	}
 	var covering, candidates []*Line
 	for _, l := range lines {
-		if span, _ := l.locate(target); span != nil {
+		if l.Covers(target) {
 			covering = append(covering, l)
 		}
 	}
@@ -215,6 +215,12 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 		return nil, err
 	}
 	return nil, d.refuse(ctx, earlier, from.Point)
+}
+
+// Covers reports whether one of l's spans has the target, which is as for [Catalog.At].
+func (l *Line) Covers(target Point) bool {
+	span, _ := l.locate(target)
+	return span != nil
 }
 
 // locate returns the span that covers a revision or a time, or nil. It also returns the index of the span's last step at

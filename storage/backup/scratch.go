@@ -29,7 +29,11 @@ type Scratch struct {
 }
 
 // Restored is a state that has been restored into a scratch directory.
-type Restored struct{ restore *Restore }
+type Restored struct {
+	restore *Restore
+	// opened holds the result of stores, or nil.
+	opened []*mvcc.Store
+}
 
 // WithRestored runs the planned restore in a scratch directory, and calls fn with the restored state.
 //
@@ -61,20 +65,24 @@ func (r *Repository) WithRestored(ctx context.Context, p *Plan, s Scratch, fn fu
 		if err := rs.Run(ctx, p); err != nil {
 			return err
 		}
-		return fn(&Restored{rs})
+		return fn(&Restored{restore: rs})
 	})
 }
 
 // advance applies the changes in p.Segments. The plan must start from the backup that r was restored from.
 func (r *Restored) advance(ctx context.Context, p *Plan) error {
+	r.opened = nil
 	if err := r.restore.advance(ctx, nil, p); err != nil {
 		return err
 	}
 	return r.restore.adopt(ctx, 0)
 }
 
-// stores returns a newly opened store for each group, in the order of the route table.
+// stores returns the store of each group, in the order of the route table.
 func (r *Restored) stores() (stores []*mvcc.Store, err error) {
+	if r.opened != nil {
+		return r.opened, nil
+	}
 	for _, g := range r.restore.groups {
 		s, err := mvcc.Open(r.restore.DB, g)
 		if err != nil {
@@ -82,6 +90,7 @@ func (r *Restored) stores() (stores []*mvcc.Store, err error) {
 		}
 		stores = append(stores, s)
 	}
+	r.opened = stores
 	return stores, nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math/big"
+	"slices"
 	"strings"
 
 	"github.com/spf13/pflag"
@@ -26,6 +27,12 @@ func Explain(fs *pflag.FlagSet, err error) error {
 		if short := unknown.GetSpecifiedShortnames(); short != "" {
 			flagName, _, _ = strings.Cut(short, "=")
 		}
+		if slices.Contains(formatFlags(), flagName) {
+			if fs.Lookup("write-out") == nil {
+				return fmt.Errorf("%w; this command has only one format", err)
+			}
+			return fmt.Errorf("%w; choose the format as in etcdctl, with -w or --write-out, as in -w json", err)
+		}
 		if suggestion := nearest(flagName, names); suggestion != "" {
 			return fmt.Errorf("%w; did you mean --%s?", err, suggestion)
 		}
@@ -35,6 +42,11 @@ func Explain(fs *pflag.FlagSet, err error) error {
 		}
 	}
 	return err
+}
+
+// formatFlags returns the flags with which kubectl and etcdctl choose a format, without their dashes.
+func formatFlags() []string {
+	return []string{"o", "ojson", "oyaml", "owide", "output", "w", "wjson", "write-out"}
 }
 
 // expectedValue describes the value that a flag for a boolean or an integer takes. pflag's own error calls a number that is out

@@ -122,6 +122,11 @@ func WithStopTimeout(ctx context.Context, c clock.Clock, timeout time.Duration, 
 
 // Execute is like Main, but returns the error instead of printing it, and has no timeout.
 func Execute(ctx context.Context, run runFunc, args, environ []string, stdout, stderr io.Writer) error {
+	// Do not parse the flags of a command that does not exist. Their errors would hide the cause.
+	if i := slices.Index(args, "undo"); i == 0 || (i == 1 && (args[0] == "help" || args[0] == "history")) {
+		return subcommand.UsageError{Err: errors.New(`the command that undoes changes is "history apply", as in: ` +
+			`pebbledash history apply -n shop --at="10 minutes ago"`)}
+	}
 	cmd := NewCommand(run, environ)
 	cmd.SetOut(stdout)
 	cmd.SetErr(stderr)

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/connect"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/historycmd"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 )
 
@@ -43,6 +44,8 @@ func commandModes() map[string][]mode {
 		restore = repositoryFlagNames + "at line scratch-dir "
 		prune   = repositoryFlagNames + keepFlagNames + "discard-line discard-unreadable dry-run "
 		verify  = repositoryFlagNames + "scratch-dir against-cluster "
+		apply   = connect.ClientFlagNames + selectionFlagNames +
+			"kubeconfig context consistency at selector managers dry-run skip-encrypted skip-missing skip-cluster-check yes "
 	)
 	return map[string][]mode{
 		"backup create": {{uses: repositoryFlagNames + connect.ClientFlagNames + "allow-unencrypted full quick max-reuse-age write-out"}},
@@ -65,8 +68,10 @@ func commandModes() map[string][]mode {
 			{uses: verify, refuses: connect.ClientFlagNames},
 		},
 		// Variables also decide how these two commands connect. See historycmd.historyFlags.checkConnection and historycmd.purgeRun.run.
-		"history apply": {{uses: connect.ClientFlagNames + selectionFlagNames +
-			"kubeconfig context consistency at selector managers dry-run skip-encrypted skip-missing skip-cluster-check yes"}},
+		"history apply": {
+			{when: "repository", uses: apply + "repository" + historycmd.BackupFlagNames},
+			{uses: apply, refuses: "repository" + historycmd.BackupFlagNames},
+		},
 		"history purge": {{uses: connect.ClientFlagNames + selectionFlagNames + repositoryFlagNames + "dry-run allow-unmatched yes"}},
 
 		"members recover": {{uses: "dry-run"}},

@@ -16,7 +16,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/stretchr/testify/require"
 
-	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/backupcmd"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/connect"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/display"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/backup"
@@ -60,7 +60,7 @@ func TestSignals(t *testing.T) {
 func TestLostSession(t *testing.T) {
 	if dir := os.Getenv(signalHelper); dir != "" {
 		ctx := StopOn(context.Background(), os.Interrupt, syscall.SIGTERM)
-		err := backupcmd.WithScratch(&cobra.Command{}, dir, 0, func(backup.Scratch, *display.Progress) error {
+		err := connect.WithScratch(&cobra.Command{}, dir, 0, func(backup.Scratch, *display.Progress) error {
 			fmt.Println("SIGHUP is ignored:", signal.Ignored(syscall.SIGHUP))
 			if !signal.Ignored(syscall.SIGHUP) {
 				<-ctx.Done()

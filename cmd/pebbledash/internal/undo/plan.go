@@ -27,6 +27,8 @@ type Change struct {
 	// Intermediate holds the stored values from the target time up to, but not including, [Change.Last]. It is set only
 	// for PersistentVolumes.
 	Intermediate [][]byte
+	// HasGap is set if versions may be missing right after [Change.Old], because that comes from a backup.
+	HasGap bool
 	// WasUndone is set if an undo has written the object since the target time.
 	WasUndone bool
 }
@@ -111,7 +113,8 @@ func (p *Plan) Add(c *Change, specificity Specificity) {
 		s.old = nil
 		s.newest = nil
 	}
-	if s.Action != unchanged && p.byRef[s.Ref] == nil {
+	// The user may name an unchanged volume, to vouch for its disk.
+	if (s.Action != unchanged || (specificity == ByName && s.Resource == volumes)) && p.byRef[s.Ref] == nil {
 		p.insert(s)
 	}
 }

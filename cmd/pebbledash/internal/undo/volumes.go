@@ -26,6 +26,8 @@ var (
 type pastVolume struct {
 	// versions are sorted from the oldest to the newest. There is at least one.
 	versions []*unstructured.Unstructured
+	// hasGap is set if versions may be missing after the first.
+	hasGap bool
 	// err is set if a version is missing from the history or cannot be decoded without loss.
 	err error
 }
@@ -41,7 +43,7 @@ type pastVolumes struct {
 func (p *Plan) readVolumes() (pastVolumes, error) {
 	all := pastVolumes{map[string]*pastVolume{}, map[string][]string{}}
 	err := p.Volumes(func(c *Change) {
-		v := &pastVolume{}
+		v := &pastVolume{hasGap: c.HasGap}
 		for _, value := range append(c.Intermediate, c.Last) {
 			obj, err := objects.Decode(value)
 			if err != nil {
@@ -182,6 +184,11 @@ func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.U
 	case liveVolume != nil && !isRetained(liveVolume) && !isReserved:
 		return nil, fmt.Errorf("the volume is being reclaimed (reclaim policy %s); to keep any remaining data, "+
 			"set the policy to Retain", policy)
+	case v.hasGap && !named && len(versions) == 1:
+		return nil, fmt.Errorf("the volume was deleted before the history begins: %w", errDiskUnknown)
+	case v.hasGap && !named && claimOf(versions[1]) != claim:
+		return nil, errors.New("the volume was freed before the history begins, so it may have had another claim since; " +
+			"if it has not, pass the volume as an argument too")
 	case liveVolume != nil || named:
 		// Accept a volume that exists. Also accept a deleted volume if the user named it on the command line, and
 		// assume that its disk is intact.

@@ -10,8 +10,7 @@
 //	prune.go          "backup prune", and the --keep flags
 //	rehearse.go       "backup rehearse"
 //	restore.go        "backup restore"
-//	plane.go          finds a control plane in a restored backup
-//	verify.go         "backup verify", and scratch directories
+//	verify.go         "backup verify"
 //	newfile.go        writes a file that appears only when it is complete
 //	restore_flags.go  the flags of both restore commands that describe the new member
 //	skipexisting.go   --skip-existing of both restore commands, and its staging directory

@@ -56,7 +56,7 @@ List all members in --endpoints. If authentication is enabled, only root may run
 	fs.DurationVar(&cfg.MaxReuseAge, "max-reuse-age", 0, maxReuseAgeHelp+" (default 168h, or --full-every if that is longer)")
 	fs.Lookup("max-reuse-age").DefValue = "" // The text names the default.
 	fs.DurationVar(&cfg.RehearseEvery, "rehearse-every", 24*time.Hour, "Time between two trial restores into --scratch-dir. 0 turns them off.")
-	scratch := scratchFlag(cmd)
+	scratch := connect.AddScratchFlag(cmd)
 	addRetentionFlags(fs, &cfg.Retention, &cfg.OtherLines)
 	address := fs.String("listen-metrics", "", "Address, as host:port, that serves /metrics, /livez and /readyz over HTTP.")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) (err error) {

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/connect"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/display"
 	"github.com/pebbledash/pebbledash/pkg/testing/etcdclient"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
@@ -50,7 +51,7 @@ func TestNoPlainFileDuringRestore(t *testing.T) {
 	dir := t.TempDir()
 	var meanwhile string
 	require.NoError(t, writeNewFile(filepath.Join(dir, "snapshot"), func(out io.Writer) error {
-		return WithScratch(&cobra.Command{}, dir, 0, func(s backup.Scratch, _ *display.Progress) error {
+		return connect.WithScratch(&cobra.Command{}, dir, 0, func(s backup.Scratch, _ *display.Progress) error {
 			return r.WithRestored(t.Context(), m.Plan(), s, func(restored *backup.Restored) error {
 				err := restored.WriteSnapshot(t.Context(), out, "")
 				meanwhile = contentOf(dir)

@@ -22,7 +22,7 @@ its metrics and for the console.
 on a schedule, on a machine that has the private key.`
 	cmd.Args = subcommand.NoArguments
 	repoFlags := connect.AddRepositoryFlags(cmd, environ)
-	scratch := scratchFlag(cmd)
+	scratch := connect.AddScratchFlag(cmd)
 	line := cmd.Flags().String("line", "", "Backup line to rehearse. By default, each line that a restore might mean is rehearsed.")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		return repoFlags.ReadData(cmd.Context(), func(_ *backup.Repository, c *backup.Catalog) error {
@@ -49,7 +49,7 @@ func rehearseLine(cmd *cobra.Command, c *backup.Catalog, line, scratch string) e
 	if err != nil {
 		return err
 	}
-	return WithScratch(cmd, scratch, p.Bytes(), func(s backup.Scratch, bar *display.Progress) error {
+	return connect.WithScratch(cmd, scratch, p.Bytes(), func(s backup.Scratch, bar *display.Progress) error {
 		v, err := c.Rehearse(cmd.Context(), p.Line, s)
 		if err == nil {
 			bar.Line.Erase()

@@ -53,7 +53,7 @@ If a file is lost, damaged or archived, the command uses other backups and chang
 the same moment. If there are none, it names the nearest moments that can be restored.`
 	repoFlags := connect.AddRepositoryFlags(cmd, environ)
 	fs := cmd.Flags()
-	f := backupRestoreFlags{restoreFlags: restoreFlags{version: version}, scratch: scratchFlag(cmd)}
+	f := backupRestoreFlags{restoreFlags: restoreFlags{version: version}, scratch: connect.AddScratchFlag(cmd)}
 	f.add(fs)
 	fs.StringVar(&f.at, "at", "", "Moment: "+historyclient.MomentHelp+". \"now\" means the newest moment in the repository.")
 	fs.StringVar(&f.line, "line", "", "Backup line to restore from, if more than one might be meant. "+
@@ -85,23 +85,15 @@ the same moment. If there are none, it names the nearest moments that can be res
 			return err
 		}
 		return repoFlags.ReadData(cmd.Context(), func(r *backup.Repository, c *backup.Catalog) error {
-			p, err := f.plan(cmd, c, args, at)
-			if choice, ok := errors.AsType[*backup.AmbiguousError](err); ok {
-				// Without a scratch directory, the error still shows each line's size.
-				_ = WithScratch(cmd, *f.scratch, 0, func(s backup.Scratch, _ *display.Progress) error {
-					choice.CountKeys(cmd.Context(), r, s)
-					return nil
-				})
-			}
+			p, err := connect.ChoosePlan(cmd, *f.scratch, r, c, func() (*backup.Plan, error) { return f.plan(cmd, c, args, at) })
 			if err != nil {
 				return err
 			}
-			warnOfAlternatives(cmd.ErrOrStderr(), c, p)
 			if f.dryRun {
 				return printReadable(cmd, c, p)
 			}
 			return c.Try(cmd.Context(), p, func(p *backup.Plan) error {
-				warnOfDetour(cmd.ErrOrStderr(), p)
+				connect.WarnOfDetour(cmd, p)
 				switch {
 				case f.namespace != "":
 					return f.printNamespace(cmd, environ, r, p)
@@ -116,28 +108,10 @@ the same moment. If there are none, it names the nearest moments that can be res
 }
 
 func (f *backupRestoreFlags) plan(cmd *cobra.Command, c *backup.Catalog, args []string, at *historypb.Moment) (*backup.Plan, error) {
-	switch {
-	case len(args) == 1 && f.line == "":
+	if len(args) == 1 && f.line == "" {
 		return c.Find(args[0])
-	case at == nil || historyclient.IsNow(f.at):
-		return c.Newest(f.line)
 	}
-	return c.At(cmd.Context(), f.line, backup.Point{Revision: at.GetRevision(), Time: time.UnixMilli(at.GetTime())})
-}
-
-// warnOfAlternatives names the backups that the choice of p has passed over, and that the user might have meant.
-func warnOfAlternatives(out io.Writer, c *backup.Catalog, p *backup.Plan) {
-	for _, id := range c.IDs {
-		if err := c.Damaged[id]; err != nil && id > p.Backup.ID {
-			fmt.Fprintf(out, "warning: ignoring a later backup: %v\n", err)
-		}
-	}
-}
-
-func warnOfDetour(out io.Writer, p *backup.Plan) {
-	for _, err := range p.Avoided {
-		fmt.Fprintf(out, "warning: using other files, because one is unusable: %v\n", err)
-	}
+	return connect.PlanAt(cmd.Context(), c, f.line, at)
 }
 
 // printReadable checks that p's moment can be restored, and prints the flags that select it.
@@ -146,7 +120,7 @@ func printReadable(cmd *cobra.Command, c *backup.Catalog, p *backup.Plan) error 
 	if err != nil {
 		return err
 	}
-	warnOfDetour(cmd.ErrOrStderr(), p)
+	connect.WarnOfDetour(cmd, p)
 	fmt.Fprintf(cmd.ErrOrStderr(), "%v of cluster %s can be restored from %s\n", p.Point, p.Backup.ClusterID, bytesize.Etcd(p.Bytes()))
 	_, err = fmt.Fprintf(cmd.OutOrStdout(), "--line=%s --at=%d\n", p.Line, p.Revision)
 	return err
@@ -155,12 +129,12 @@ func printReadable(cmd *cobra.Command, c *backup.Catalog, p *backup.Plan) error 
 // writeSnapshot carries out the restore plan p in a scratch directory, and saves the result in etcd's format.
 func (f *backupRestoreFlags) writeSnapshot(cmd *cobra.Command, r *backup.Repository, p *backup.Plan) error {
 	err := writeNewFile(f.snapshot, func(out io.Writer) error {
-		return WithScratch(cmd, *f.scratch, p.Bytes(), func(s backup.Scratch, _ *display.Progress) error {
+		return connect.WithScratch(cmd, *f.scratch, p.Bytes(), func(s backup.Scratch, _ *display.Progress) error {
 			return r.WithRestored(cmd.Context(), p, s, func(restored *backup.Restored) error {
 				if f.etcdPrefix == "" {
 					return restored.WriteSnapshot(cmd.Context(), out, "")
 				}
-				prefix, err := planeIn(cmd.Context(), restored, f.etcdPrefix)
+				prefix, err := historycmd.PlaneIn(cmd.Context(), restored, f.etcdPrefix)
 				if err != nil {
 					return err
 				}
@@ -205,15 +179,7 @@ func restoreDataDir(cmd *cobra.Command, r *backup.Repository, p *backup.Plan, gi
 
 // printNamespace carries out the restore plan p in a scratch directory, and prints a namespace's objects as manifests.
 func (f *backupRestoreFlags) printNamespace(cmd *cobra.Command, environ []string, r *backup.Repository, p *backup.Plan) error {
-	return historycmd.PrintRestored(cmd, environ, f.etcdPrefix, f.namespace, &f.decrypter, p.Revision, func(read historycmd.ReadFunc) error {
-		return WithScratch(cmd, *f.scratch, p.Bytes(), func(s backup.Scratch, _ *display.Progress) error {
-			return r.WithRestored(cmd.Context(), p, s, func(restored *backup.Restored) error {
-				prefix, err := planeIn(cmd.Context(), restored, f.etcdPrefix)
-				if err != nil {
-					return err
-				}
-				return read(restored, prefix)
-			})
-		})
+	return historycmd.PrintRestored(cmd, environ, f.etcdPrefix, f.namespace, &f.decrypter, p, func(read func(*backup.Restored) error) error {
+		return connect.WithRestored(cmd, *f.scratch, r, p, read)
 	})
 }

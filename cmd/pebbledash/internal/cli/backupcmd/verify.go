@@ -4,11 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
-	"os/signal"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -21,25 +18,6 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
-
-func scratchFlag(cmd *cobra.Command) *string {
-	return cmd.Flags().String("scratch-dir", "", "Directory with room for a temporary copy of the store. "+
-		"Only the running command can decrypt the copy. (default $TMPDIR)")
-}
-
-// WithScratch calls fn with a private temporary directory in parent, and a progress bar for totalBytes.
-func WithScratch(cmd *cobra.Command, parent string, totalBytes int64, fn func(backup.Scratch, *display.Progress) error) error {
-	// Catch SIGPIPE. Otherwise a write to a closed stdout or stderr would kill the process before it cleans up.
-	brokenPipe := make(chan os.Signal, 1)
-	signal.Notify(brokenPipe, syscall.SIGPIPE)
-	defer signal.Stop(brokenPipe)
-	return backup.WithScratch(parent, func(s backup.Scratch) error {
-		bar := display.NewProgress(cmd.ErrOrStderr(), cmd.Name(), totalBytes)
-		defer bar.End()
-		s.Progress = bar.Add
-		return fn(s, bar)
-	})
-}
 
 func newBackupVerify(environ []string) *cobra.Command {
 	cmd := subcommand.New("verify [ID...]", "Check backups by restoring them into a scratch directory")
@@ -55,7 +33,7 @@ With --against-cluster, it restores only the newest revision in the repository, 
 hash with the running cluster's hash. The cluster must not have compacted that revision yet.
 A mirror must be in step with its source.`
 	repoFlags := connect.AddRepositoryFlags(cmd, environ)
-	scratch := scratchFlag(cmd)
+	scratch := connect.AddScratchFlag(cmd)
 	live := cmd.Flags().Bool("against-cluster", false, "Compare the newest revision in the repository with the running "+
 		"cluster at --endpoints.")
 	var client connect.ClientFlags
@@ -111,7 +89,7 @@ func verifyBackups(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, 
 	for _, check := range checks {
 		total += check.Plan.Bytes()
 	}
-	err := WithScratch(cmd, scratch, total, func(s backup.Scratch, bar *display.Progress) error {
+	err := connect.WithScratch(cmd, scratch, total, func(s backup.Scratch, bar *display.Progress) error {
 		return r.Verify(cmd.Context(), checks, s, func(v backup.VerifyResult) {
 			bar.Line.Erase()
 			writeVerifyResult(out, v)
@@ -176,7 +154,7 @@ func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Ca
 		return fmt.Errorf("cannot get the cluster's hash at revision %d: %w", p.Revision, err)
 	}
 	var got uint32
-	err = WithScratch(cmd, scratch, p.Bytes(), func(s backup.Scratch, _ *display.Progress) error {
+	err = connect.WithScratch(cmd, scratch, p.Bytes(), func(s backup.Scratch, _ *display.Progress) error {
 		return r.WithRestored(cmd.Context(), p, s, func(restored *backup.Restored) (err error) {
 			if want.Compacted < restored.Compacted() {
 				// The cluster's hash includes compacted versions that the backup lacks, so the hashes cannot match.

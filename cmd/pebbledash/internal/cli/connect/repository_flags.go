@@ -8,6 +8,7 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/spf13/cobra"
 
@@ -27,6 +28,8 @@ type RepositoryFlags struct {
 	s3SSE, s3KMSKeyID               string
 	s3PathStyle, s3VirtualHostStyle bool
 	allowUnencrypted                bool
+	// unlock releases the lock of the last call of Read. It may be called repeatedly.
+	unlock func() error
 }
 
 // AddRepositoryFlags registers the flags with cmd.
@@ -163,12 +166,16 @@ func (f *RepositoryFlags) Read(ctx context.Context, fn func(*backup.Repository, 
 	if err != nil {
 		return err
 	}
+	f.unlock = sync.OnceValue(lock.Close)
 	c, err := r.Catalog(ctx)
 	if err == nil {
 		err = fn(r, c)
 	}
-	return errors.Join(err, lock.Close())
+	return errors.Join(err, f.unlock())
 }
+
+// Unlock lets a callback of Read or ReadData release the repository early.
+func (f *RepositoryFlags) Unlock() error { return f.unlock() }
 
 // ReadData is like Read, for a command that decrypts the data of backups.
 func (f *RepositoryFlags) ReadData(ctx context.Context, fn func(*backup.Repository, *backup.Catalog) error) error {

@@ -26,9 +26,11 @@ func (f *historyFlags) writeAction(out io.Writer, a *historyclient.Action) error
 
 // applyCommand returns a command line for "history apply" that reaches the same control plane. It has no passwords.
 func (f *historyFlags) applyCommand(args ...string) string {
-	for _, name := range []string{
-		"etcd-prefix", "encryption-provider-config", "kubeconfig", "context", "endpoints", "cacert", "cert", "key", "tls-server-name",
-	} {
+	names := "etcd-prefix encryption-provider-config kubeconfig context endpoints cacert cert key tls-server-name"
+	if f.usesBackups() {
+		names += " repository" + BackupFlagNames
+	}
+	for name := range strings.FieldsSeq(names) {
 		value := f.set.Lookup(name).Value.String()
 		if name == "endpoints" {
 			value = strings.Join(f.client.Endpoints, ",")
@@ -60,7 +62,9 @@ func (u *undoRun) namespaceDeletion(name string) (began, moment int64, err error
 		reader.from = nil
 		reader.to = nil
 		err = reader.versions(t, func(v *historypb.Version) error {
-			if obj, _ := decodeVersion(v); began == 0 && v.CreateRevision == created && obj != nil && obj.GetDeletionTimestamp() != nil {
+			obj, _ := decodeVersion(v)
+			isTerminating := v.CreateRevision == created && obj != nil && obj.GetDeletionTimestamp() != nil
+			if began == 0 && (isTerminating || (v.Deleted && reader.backups != nil)) {
 				began = v.Revision
 			}
 			return nil
@@ -84,7 +88,11 @@ func (u *undoRun) checkNamespaceDeletions() error {
 			continue
 		}
 		began, moment, err := u.namespaceDeletion(name)
-		command := u.flags.applyCommand("-n", name, fmt.Sprintf("--at=%d", began-1))
+		before := began - 1
+		if u.history.backups != nil {
+			before = min(before, moment) // The backups may lack later moments.
+		}
+		command := u.flags.applyCommand("-n", name, fmt.Sprintf("--at=%d", before))
 		switch {
 		case err != nil:
 			return err
@@ -95,8 +103,11 @@ func (u *undoRun) checkNamespaceDeletions() error {
 			fmt.Fprintf(u.cmd.ErrOrStderr(), "warning: naming the namespace %q does not restore the objects in it; for that, run: %s\n", name, command)
 		case began <= moment:
 			fmt.Fprintf(u.cmd.ErrOrStderr(), "note: the namespace %q was being deleted at revision %d; going back to revision %d, before its deletion\n",
-				name, moment, began-1)
-			u.history.from = &historypb.Moment{At: &historypb.Moment_Revision{Revision: began - 1}}
+				name, moment, before)
+			if u.history.backups != nil {
+				return earlierMomentError{before}
+			}
+			u.history.from = revisionMoment(before)
 			u.history.fromMillis = 0
 		}
 	}

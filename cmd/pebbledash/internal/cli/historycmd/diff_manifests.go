@@ -29,9 +29,11 @@ func newHistoryDiff(environ []string) *cobra.Command {
 not the data itself.
 
     pebbledash history diff deployments/web -n shop --from="10 minutes ago"
-    pebbledash history diff -n shop --from=14:05 --to=14:10`
+    pebbledash history diff -n shop --from=14:05 --to=14:10
+    pebbledash history diff -n shop --from="3 days ago" --repository=s3://backups/prod`
 	var f historyFlags
 	f.add(cmd, environ)
+	f.addBackups(cmd)
 	cmd.Flags().BoolVarP(&f.allNamespaces, "all-namespaces", "A", false, "All namespaces, and cluster-wide objects.")
 	from := cmd.Flags().String("from", "1h", "Start of the time range: "+historyclient.MomentHelp+".")
 	to := cmd.Flags().String("to", "", "End of the time range, in the same format as --from. Defaults to the current time.")
@@ -41,59 +43,59 @@ not the data itself.
 		if err != nil {
 			return err
 		}
-		hr, err := f.open(cmd, *from, *to, targets)
-		if err != nil {
-			return err
-		}
-		defer hr.close()
-		if err := hr.checkObjects(cmd.ErrOrStderr(), targets); err != nil {
-			return err
-		}
-		hr.onlyChanged = true
-		err = display.Output(cmd, environ, func(out io.Writer) error {
-			d := differ{reader: hr, out: out, coloured: display.IsColoured(cmd.OutOrStdout(), environ)}
-			// Only the first and the last version of each object are compared.
-			var first, last *historypb.Version
-			show := func() error {
-				if last == nil || last.Revision <= hr.head.From {
-					return nil
-				}
-				return d.show(first, last, func(versions ...*unstructured.Unstructured) bool { return matches(selector, versions...) })
+		return f.read(cmd, *from, *to, targets, func(hr *historyReader) error { return hr.printDiff(cmd, environ, targets, selector) })
+	}
+	return cmd
+}
+
+// printDiff prints how the objects differ between the ends of the reader's period.
+func (hr *historyReader) printDiff(cmd *cobra.Command, environ []string, targets []target, selector labels.Selector) error {
+	if err := hr.checkObjects(cmd.ErrOrStderr(), targets); err != nil {
+		return err
+	}
+	hr.onlyChanged = true
+	err := display.Output(cmd, environ, func(out io.Writer) error {
+		d := differ{reader: hr, out: out, coloured: display.IsColoured(cmd.OutOrStdout(), environ)}
+		// Only the first and the last version of each object are compared.
+		var first, last *historypb.Version
+		show := func() error {
+			if last == nil || last.Revision <= hr.head.From {
+				return nil
 			}
-			_, err := hr.distinctVersions(targets, func(t target, v *historypb.Version) error {
-				if err := hr.checkCoverage(); err != nil {
-					return err
-				}
-				if !t.explicit && historyclient.IsHeartbeat(t.key, string(v.Key)) {
-					return nil
-				}
-				if last != nil && string(last.Key) == string(v.Key) {
-					last = v
-					return nil
-				}
-				err := show()
-				first = v
+			return d.show(first, last, func(versions ...*unstructured.Unstructured) bool { return matches(selector, versions...) })
+		}
+		_, err := hr.distinctVersions(targets, func(t target, v *historypb.Version) error {
+			if err := hr.checkCoverage(); err != nil {
+				return err
+			}
+			if !t.explicit && historyclient.IsHeartbeat(t.key, string(v.Key)) {
+				return nil
+			}
+			if last != nil && string(last.Key) == string(v.Key) {
 				last = v
-				return err
-			})
-			if err != nil {
-				return err
+				return nil
 			}
-			return show()
+			err := show()
+			first = v
+			last = v
+			return err
 		})
 		if err != nil {
 			return err
 		}
-		if hr.head != nil && hr.head.To <= 1 {
-			fmt.Fprintln(cmd.ErrOrStderr(), "note: the store was still empty at the end of this period")
-		}
-		// An empty diff would wrongly suggest that nothing changed.
-		if err := hr.checkCoverage(); err != nil {
-			return err
-		}
-		return hr.checkComplete(targets, v1alpha1.WithheldAll)
+		return show()
+	})
+	if err != nil {
+		return err
 	}
-	return cmd
+	if hr.head != nil && hr.head.To <= 1 {
+		fmt.Fprintln(cmd.ErrOrStderr(), "note: the store was still empty at the end of this period")
+	}
+	// An empty diff would wrongly suggest that nothing changed.
+	if err := hr.checkCoverage(); err != nil {
+		return err
+	}
+	return hr.checkComplete(targets, v1alpha1.WithheldAll)
 }
 
 // differ writes diffs.
@@ -166,6 +168,7 @@ To undo an accident, use "history apply", which runs many more checks.
     pebbledash history manifests configmaps/settings -n shop --at=14:05`
 	var f historyFlags
 	f.add(cmd, environ)
+	f.addBackups(cmd)
 	cmd.Flags().BoolVarP(&f.allNamespaces, "all-namespaces", "A", false, "Include objects from all namespaces, and cluster-scoped objects.")
 	at := cmd.Flags().String("at", "now", "Moment: "+historyclient.MomentHelp+".")
 	selectorText := selectorFlag(cmd)
@@ -177,25 +180,25 @@ To undo an accident, use "history apply", which runs many more checks.
 		if strings.TrimSpace(*at) == "" { // An unset shell variable yields "", which would select every version.
 			return subcommand.UsageError{Err: errors.New("--at must not be empty; use a value such as " + historyclient.MomentHelp)}
 		}
-		hr, err := f.open(cmd, *at, *at, targets)
-		if err != nil {
-			return err
-		}
-		defer hr.close()
-		all, unreadable, err := hr.objectsAtMoment(targets, selector)
-		if err == nil {
-			err = printManifests(cmd, environ, all, unreadable)
-		}
-		if hr.head == nil {
-			return err
-		}
-		return errors.Join(err, hr.checkComplete(targets, v1alpha1.WithheldExisting))
+		return f.read(cmd, *at, *at, targets, func(hr *historyReader) error { return hr.printManifests(cmd, environ, targets, selector) })
 	}
 	return cmd
 }
 
-// printManifests prints the objects, and warns about any that are risky to apply. It fails if an object was unreadable.
-func printManifests(cmd *cobra.Command, environ []string, all []*unstructured.Unstructured, unreadable []string) error {
+// printManifests prints the objects at the reader's moment.
+func (hr *historyReader) printManifests(cmd *cobra.Command, environ []string, targets []target, selector labels.Selector) error {
+	all, unreadable, err := hr.objectsAtMoment(targets, selector)
+	if err == nil {
+		err = printObjects(cmd, environ, all, unreadable)
+	}
+	if hr.head == nil {
+		return err
+	}
+	return errors.Join(err, hr.checkComplete(targets, v1alpha1.WithheldExisting))
+}
+
+// printObjects prints the objects, and warns about any that are risky to apply. It fails if an object was unreadable.
+func printObjects(cmd *cobra.Command, environ []string, all []*unstructured.Unstructured, unreadable []string) error {
 	err := display.Output(cmd, environ, func(out io.Writer) error { return writeManifests(out, all) })
 	for _, obj := range all {
 		if reason, _ := undo.Caution(obj); reason != "" {

@@ -22,7 +22,11 @@
 //	kube.go            the kubeconfig flags, and history reads through kube-apiserver
 //	exists.go          errors for resources, namespaces and objects that are not in the history
 //	missing.go         errors for resources that a read of whole namespaces leaves out
-//	restored.go        prints a namespace of a restored backup
+//	backups.go         --repository: chooses and restores the moments of a command
+//	identity.go        refuses backups that are not the past of the member's cluster
+//	backup_source.go   backupSource: a history made of a restored moment and the versions after it
+//	restored.go        reads the keys of a restored moment, and prints a namespace for "backup restore"
+//	plane.go           finds a control plane in a restored backup
 //
 // gateway/objects makes the diffs and manifests that the commands print. Package undo plans and carries out the changes
 // of "history apply". gateway/historyclient parses moments.

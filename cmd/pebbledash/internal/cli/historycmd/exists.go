@@ -34,7 +34,7 @@ func (hr *historyReader) mayExist(t target) (ok bool, hint string, err error) {
 	}
 	// Tell the user where this member's history begins. Another member's history may reach further back.
 	if note := reader.coverageNote(); note != "" {
-		hint = "\nnote: " + note
+		hint = "\nnote: " + note + reader.backupsHint()
 	}
 	return false, hint + reader.gapHint(), err
 }
@@ -114,7 +114,7 @@ func (hr *historyReader) noMatchError(targets []target) error {
 	}
 	text := fmt.Sprintf("found no match for %s at revision %d", strings.Join(names, " or "), hr.head.From)
 	if h := hr.head; h.From <= mvcc.FirstRevision && h.SinceTime > 0 {
-		text += "\nnote: that moment is before the history, which begins " + display.FormatTime(h.SinceTime)
+		text += "\nnote: that moment is before the history, which begins " + display.FormatTime(h.SinceTime) + hr.backupsHint()
 	}
 	if first := hr.firstLaterVersion(targets); first != nil {
 		text += fmt.Sprintf("\nnote: the first match was created at revision %d, %s; \"pebbledash history changes\" lists the later moments for --at",

@@ -35,6 +35,10 @@ type historyFlags struct {
 	allNamespaces bool
 	consistency   string
 	decrypter     Decrypter
+	// backups is nil for a command that cannot read backups.
+	backups *backupFlags
+	// skipClusterCheck is the value of --skip-cluster-check.
+	skipClusterCheck bool
 	// isWriting is set for a command that changes what it selects.
 	isWriting bool
 	// readsLocally is set if the command reads from the member on this machine, although it has a kubeconfig.
@@ -45,6 +49,8 @@ type historyFlags struct {
 	args []string
 	// prefix is the control plane's prefix. It is provisional until [historyFlags.open] has asked the store.
 	prefix route.Prefix
+	// hasPrefix is set once prefix is final.
+	hasPrefix bool
 }
 
 func (f *historyFlags) add(cmd *cobra.Command, environ []string) {
@@ -87,6 +93,10 @@ const PluginEnv = "PEBBLEDASH_KUBECTL_PLUGIN=1"
 func (f *historyFlags) usesAPIServer() bool {
 	isSet := func(e string) bool {
 		return strings.HasPrefix(e, connect.ClientEnv+"ENDPOINTS=") && !strings.HasSuffix(e, "=")
+	}
+	// That API hides objects from some users. Beside a backup they would look deleted.
+	if f.usesBackups() {
+		return false
 	}
 	if f.readsLocally || f.set.Lookup("kubeconfig") == nil || f.set.Changed("endpoints") || slices.ContainsFunc(f.environ, isSet) {
 		return false
@@ -267,16 +277,29 @@ func (f *historyFlags) open(cmd *cobra.Command, start, end string, targets []tar
 	return hr, nil
 }
 
-func (f *historyFlags) resolve(hr *historyReader, notes io.Writer, targets []target) (err error) {
-	if f.prefix, err = f.askPrefix(hr, notes, targets); err != nil {
-		return err
+func (f *historyFlags) resolve(hr *historyReader, notes io.Writer, targets []target) error {
+	prefix, err := f.askPrefix(hr, notes, targets)
+	if err == nil {
+		err = f.setPrefix(prefix, targets)
 	}
-	hr.decrypter = &f.decrypter
-	moved, err := f.targets(f.args)
 	if err != nil {
 		return err
 	}
+	return f.resolveNames(hr, targets)
+}
+
+// setPrefix moves the targets to the control plane that the command is about.
+func (f *historyFlags) setPrefix(prefix route.Prefix, targets []target) error {
+	f.prefix = prefix
+	f.hasPrefix = true
+	moved, err := f.targets(f.args)
 	copy(targets, moved)
+	return err
+}
+
+// resolveNames looks up the targets' custom resources, and checks their names.
+func (f *historyFlags) resolveNames(hr *historyReader, targets []target) error {
+	hr.decrypter = &f.decrypter
 	for i := range targets {
 		if t := &targets[i]; t.isCustom {
 			if err := hr.resolveCustomResource(f, t); err != nil {
@@ -291,11 +314,17 @@ func (f *historyFlags) resolve(hr *historyReader, notes io.Writer, targets []tar
 }
 
 func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*historyReader, error) {
+	hr, err := f.newReader(cmd, from, to)
+	if err != nil {
+		return nil, err
+	}
+	return hr, f.dial(cmd, hr)
+}
+
+// newReader returns a reader for a period. [historyFlags.dial] connects it.
+func (f *historyFlags) newReader(cmd *cobra.Command, from, to string) (*historyReader, error) {
 	if f.consistency != "l" && f.consistency != "s" {
 		return nil, subcommand.UsageError{Err: fmt.Errorf("--consistency must be \"l\" (linearizable) or \"s\" (serializable), not %q", f.consistency)}
-	}
-	if err := f.checkConnection(cmd.ErrOrStderr()); err != nil {
-		return nil, err
 	}
 	hr := &historyReader{ctx: cmd.Context(), serializable: f.consistency == "s"}
 	hr.warnOfLag = func(lag time.Duration) {
@@ -312,23 +341,30 @@ func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*historyRea
 	}
 	hr.fromMillis = hr.from.GetTime()
 	hr.toMillis = hr.to.GetTime()
+	return hr, nil
+}
+
+func (f *historyFlags) dial(cmd *cobra.Command, hr *historyReader) error {
+	if err := f.checkConnection(cmd.ErrOrStderr()); err != nil {
+		return err
+	}
 	if f.usesAPIServer() {
 		config, err := f.kube.config(cmd.ErrOrStderr())
 		if err != nil {
-			return nil, err
+			return err
 		}
 		hr.kube, err = newKubeHistory(config, f.prefix)
-		return hr, err
+		return err
 	}
 	cfg, err := f.client.Config(cmd, f.environ)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	cfg.AllowNoQuorum = hr.serializable
 	hr.conn, err = dial.First(hr.ctx, cfg, func(ctx context.Context, conn *grpc.ClientConn) error {
 		return dial.CheckNotCorrupt(ctx, cfg, conn)
 	})
-	return hr, err
+	return err
 }
 
 // selectorFlag adds --selector.

@@ -35,7 +35,8 @@ func (hr *historyReader) checkComplete(targets []target, which string) error {
 		} else if isInNamespace && path != "namespaces" && objects.ScopeOf(path) == objects.ClusterWide {
 			continue
 		}
-		missing = append(missing, name+": this member keeps no history of them, and the moment is before the last compaction")
+		missing = append(missing, name+": this member keeps no history of them, and the moment is before the last compaction; "+
+			"--repository reads them from backups")
 	}
 	for _, t := range targets {
 		if hr.kube == nil || t.explicit {

@@ -140,7 +140,7 @@ func (u *undoRun) checkCluster(prefix route.Prefix) error {
 	doubt := "is missing; check --endpoints and --etcd-prefix"
 	if err == nil {
 		reader := *u.history
-		err = reader.versions(keyTarget(prefix.Join("namespaces/"+metav1.NamespaceSystem)), func(v *historypb.Version) error {
+		err = reader.versions(keyTarget(systemKey(prefix)), func(v *historypb.Version) error {
 			switch stored, _ := objects.Decode(v.Value); {
 			case stored == nil || stored.GetUID() == "":
 				doubt = "cannot be read; if it is encrypted, set --encryption-provider-config"
@@ -156,7 +156,7 @@ func (u *undoRun) checkCluster(prefix route.Prefix) error {
 		fmt.Fprintln(u.cmd.ErrOrStderr(), "warning: cannot check that the kubeconfig and --endpoints point to the same cluster: no permission to read the namespace kube-system")
 		return nil
 	}
-	if err == nil && !isSame && !u.skipClusterCheck {
+	if err == nil && !isSame && !u.flags.skipClusterCheck {
 		return fmt.Errorf("cannot check that the kubeconfig and --endpoints point to the same cluster: the namespace kube-system "+
 			"below %s %s, or add --skip-cluster-check", prefix, doubt)
 	}
@@ -177,6 +177,7 @@ func (hr *historyReader) changes(prefix route.Prefix, t target, fn func(*undo.Ch
 	var key string
 	flush := func() {
 		if c != nil {
+			c.HasGap = hr.backups.hasGap(key)
 			fn(c)
 		}
 	}

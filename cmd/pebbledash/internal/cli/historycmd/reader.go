@@ -28,8 +28,10 @@ import (
 type historyReader struct {
 	conn *grpc.ClientConn
 	kube *kubeHistory // nil if conn is set
-	// local, if not nil, reads versions from a restored backup instead of a member.
-	local func(target, func(*historypb.Version) error) error
+	// backups, if not nil, is read instead. conn and kube are nil then.
+	backups *backupSource
+	// onHead, if not nil, is called with each head that a member sends on conn. Its error ends the read.
+	onHead func(*historypb.Head) error
 	// ctx is the context for all calls to the member.
 	ctx          context.Context //nolint:containedctx // A reader lives for one command.
 	serializable bool
@@ -167,8 +169,8 @@ func (hr *historyReader) versionsOf(t target, fn func(*historypb.Version) error)
 		v.Value = hr.decrypter.maybeDecrypt(hr.ctx, v.Key, v.Value)
 		return fn(v)
 	}
-	if hr.local != nil {
-		err = hr.local(t, emit)
+	if hr.backups != nil {
+		err = hr.backups.versions(hr, t, emit)
 		return found, err
 	}
 	if hr.kube != nil {
@@ -202,6 +204,11 @@ func (hr *historyReader) versionsOf(t target, fn func(*historypb.Version) error)
 		if msg.Head != nil {
 			hr.pinRevisions(msg.Head)
 		}
+		if msg.Head != nil && hr.onHead != nil {
+			if err := hr.onHead(msg.Head); err != nil {
+				return found, err
+			}
+		}
 		for _, v := range msg.Versions {
 			if err := emit(v); err != nil {
 				return found, err
@@ -227,9 +234,9 @@ func (hr *historyReader) pinRevisions(h *historypb.Head) {
 	}
 	hr.head = h
 	if h.From > 0 {
-		hr.from = &historypb.Moment{At: &historypb.Moment_Revision{Revision: h.From}}
+		hr.from = revisionMoment(h.From)
 	}
-	hr.to = &historypb.Moment{At: &historypb.Moment_Revision{Revision: max(h.To, 1)}}
+	hr.to = revisionMoment(max(h.To, 1))
 }
 
 // coverageNote returns a note for the user if the history begins too late for the requested range, or else "".
@@ -257,9 +264,20 @@ func (hr *historyReader) period() historyclient.Period {
 // checkCoverage returns an error unless the history has the exact states at both ends of the requested range.
 func (hr *historyReader) checkCoverage() error {
 	if note := hr.coverageNote(); note != "" {
-		return errors.New(note)
+		return errors.New(note + hr.backupsHint())
 	}
-	return hr.period().CheckEnds()
+	if err := hr.period().CheckEnds(); err != nil {
+		return fmt.Errorf("%w%s", err, hr.backupsHint())
+	}
+	return nil
+}
+
+// backupsHint returns a line to follow the refusal of a moment that the history lacks.
+func (hr *historyReader) backupsHint() string {
+	if hr.head.GetRestricted() {
+		return ""
+	}
+	return "\nnote: \"history diff\", \"apply\" and \"manifests\" can read what the history lacks from backups: add --repository"
 }
 
 // gapHint returns a line for each gap in the requested range, to follow an error which says that nothing was found.

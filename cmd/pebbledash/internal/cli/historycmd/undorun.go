@@ -22,8 +22,8 @@ type undoRun struct {
 	targets []target
 	history *historyReader
 	config  undo.Config
-	// skipClusterCheck is the value of --skip-cluster-check.
-	skipClusterCheck bool
+	// These are the values of the flags of the same names.
+	dryRun, skipEncrypted, skipMissing, yes bool
 	// isRelative is set if --at moves with the clock.
 	isRelative bool
 }
@@ -121,7 +121,11 @@ func (u *undoRun) confirm(plan *undo.Plan, server string) error {
 func (u *undoRun) do(plan *undo.Plan) error {
 	stderr := u.cmd.ErrOrStderr()
 	if plan.Count(undo.Update) > 0 {
-		fmt.Fprintf(stderr, "note: to revert this undo and get the unwanted changes back, use --at=%d\n", u.history.head.To)
+		source := ""
+		if u.history.backups != nil {
+			source = " without --repository"
+		}
+		fmt.Fprintf(stderr, "note: to revert this undo and get the unwanted changes back, use --at=%d%s\n", u.history.head.To, source)
 	}
 	bar := display.NewObjectBar(stderr)
 	defer bar.Erase()

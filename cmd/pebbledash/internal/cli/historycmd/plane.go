@@ -1,4 +1,4 @@
-package backupcmd
+package historycmd
 
 import (
 	"bytes"
@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// planeIn returns the control plane of a restored backup that the value of --etcd-prefix selects. The value may be empty.
-func planeIn(ctx context.Context, restored *backup.Restored, etcdPrefix string) (route.Prefix, error) {
+// PlaneIn returns the control plane of a restored backup that the value of --etcd-prefix selects. The value may be empty.
+func PlaneIn(ctx context.Context, restored *backup.Restored, etcdPrefix string) (route.Prefix, error) {
 	prefix, err := route.ParsePrefix(cmp.Or(etcdPrefix, route.DefaultEtcdPrefix))
 	if err != nil {
 		return "", subcommand.UsageError{Err: err}
