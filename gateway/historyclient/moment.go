@@ -43,7 +43,7 @@ func IsNow(text string) bool { return strings.EqualFold(normalize(text), "now") 
 // nowMillis represents "now" by a time that is later than any member's clock.
 const nowMillis = 1 << 52
 
-// IsNowMoment reports whether m is what ParseMoment returns for "now".
+// IsNowMoment reports whether m is the result of ParseMoment for "now".
 func IsNowMoment(m *historypb.Moment) bool { return m.GetTime() == nowMillis }
 
 // ParseMoment parses one of the forms in [MomentHelp], and returns nil for "". A time of day means its most recent

@@ -19,6 +19,7 @@
 //	access.go            a member's URL, and the certificates for it
 //	repository_flags.go  the flags of a backup repository
 //	lock_wait.go         waits for a repository that is in use
+//	restore.go           chooses a moment of the backups, and restores it into a scratch directory
 //
 // Nothing here may be called concurrently for one command.
 package connect
