@@ -321,14 +321,15 @@ func (m *machines) launch(instance string, cmd *exec.Cmd, env []string) (*unit, 
 	m.units[instance] = u
 	go func() {
 		buffer := make([]byte, 1<<10)
+		// Read on after READY=1, as systemd does. A full socket would delay the member's later notifications, and its exit.
+		markReady := sync.OnceFunc(func() { close(u.ready) })
 		for {
 			n, err := notified.Read(buffer)
 			if err != nil {
 				return
 			}
 			if bytes.Contains(buffer[:n], []byte("READY=1")) {
-				close(u.ready)
-				return
+				markReady()
 			}
 		}
 	}()
