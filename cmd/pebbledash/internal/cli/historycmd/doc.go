@@ -19,6 +19,7 @@
 //	conflicts.go       errors for flags that contradict the arguments or the kind of connection
 //	target.go          target: a range of keys to read
 //	reader.go          historyReader: reads versions, and looks up custom resources
+//	longest.go         chooses the endpoint whose history reaches back far enough
 //	kube.go            the kubeconfig flags, and history reads through kube-apiserver
 //	exists.go          errors for resources, namespaces and objects that are not in the history
 //	missing.go         errors for resources that a read of whole namespaces leaves out

@@ -2,7 +2,6 @@ package historycmd
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -12,13 +11,11 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
-	"google.golang.org/grpc"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/labels"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/connect"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
-	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -361,9 +358,7 @@ func (f *historyFlags) dial(cmd *cobra.Command, hr *historyReader) error {
 		return err
 	}
 	cfg.AllowNoQuorum = hr.serializable
-	hr.conn, err = dial.First(hr.ctx, cfg, func(ctx context.Context, conn *grpc.ClientConn) error {
-		return dial.CheckNotCorrupt(ctx, cfg, conn)
-	})
+	hr.conn, err = hr.dialLongest(cfg)
 	return err
 }
 
