@@ -29,18 +29,15 @@ import (
 // Mirror is the part of *migrate.Mirror that the gateway uses.
 type Mirror = migrationsvc.Mirror
 
-var (
-	errIncompleteCopy = status.Error(codes.Unavailable, `pebbledash: the mirror has no complete copy of its source yet; see "pebbledash mirror status"`)
-	errMirrorIsAlone  = status.Error(codes.FailedPrecondition, `pebbledash: a mirror has one member; add others after "pebbledash mirror promote"`)
-)
+var errIncompleteCopy = status.Error(codes.Unavailable, `pebbledash: the mirror has no complete copy of its source yet; see "pebbledash mirror status"`)
 
 // mirrorRefusal returns an error if a mirror must not serve the method at present.
 func mirrorRefusal(mirror Mirror, method string) error {
+	if method == pb.Cluster_MemberAdd_FullMethodName {
+		return mirror.CheckGrowth()
+	}
 	if mirror.IsPromoted() {
 		return nil
-	}
-	if method == pb.Cluster_MemberAdd_FullMethodName {
-		return errMirrorIsAlone
 	}
 	// A client would take a part of the keys for all.
 	service, _, _ := strings.Cut(strings.TrimPrefix(method, "/"), "/")

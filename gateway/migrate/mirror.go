@@ -24,6 +24,8 @@ type MirrorConfig struct {
 	From Endpoint
 	// DataDir is the member's --data-dir.
 	DataDir string
+	// IsPromoted is set if the mirror was promoted, even if its directory has forgotten that.
+	IsPromoted bool
 	// NeedsCert is set if the member asks its clients for certificates. See [DirInfo].
 	NeedsCert bool
 	// Admission says which of them the mirror admits.
@@ -97,7 +99,7 @@ func OpenMirror(ctx context.Context, cfg MirrorConfig) (*Mirror, error) {
 		}
 	}
 	// URLs that were in use are not checked again, because the mirror must also start while its source is in disorder.
-	if notes, _ := readNotes(cfg.DataDir); !notes.hasURLs(cfg.From.URLs) && !notes.IsPromoted {
+	if notes, _ := readNotes(cfg.DataDir); !notes.hasURLs(cfg.From.URLs) && !notes.IsPromoted && !cfg.IsPromoted {
 		if err := checkOneCluster(ctx, cfg.From, "--from"); err != nil {
 			return nil, err
 		}

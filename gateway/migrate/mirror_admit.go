@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // Admission says which certificates a mirror admits, among those that its authorities have signed. The source might
@@ -35,6 +37,10 @@ type Admission struct {
 	CheckSourceAdmitsAll func() error
 	// SelfSignedFile is the certificate that the mirror serves, if it has made that itself.
 	SelfSignedFile string
+	// LacksPeerPort is set if the mirror does not listen for other members.
+	LacksPeerPort bool
+	// HasDefaultPeerPort is set if it listens for them only on 127.0.0.1, because no flag names an address.
+	HasDefaultPeerPort bool
 }
 
 // Admitted records whom a mirror has admitted when it last ran. It is empty in the directories of older releases.
@@ -196,6 +202,31 @@ func (s *Mirror) CheckPeer(leaf *x509.Certificate) error {
 
 const peerRemedy = "to admit members, restart the mirror with their common names in --peer-cert-allowed-cn, or with etcd's --peer-crl-file"
 
+const peerPortRemedy = "to admit members, restart the mirror with --listen-peer-urls=https://ADDRESS:2480, --peer-cert-file, --peer-key-file " +
+	"and --peer-trusted-ca-file"
+
+// describeNoPeers says why no other member can connect, and what helps. It is empty if one can.
+func (s *Mirror) describeNoPeers() string {
+	switch {
+	case s.cfg.Admission.LacksPeerPort:
+		return "no other members, because it has no peer port; " + peerPortRemedy
+	case s.admitsNoPeers():
+		return "no other members; " + peerRemedy
+	}
+	return ""
+}
+
+// CheckGrowth returns an error if the mirror must not add a member. A voter that cannot connect would cost the quorum.
+func (s *Mirror) CheckGrowth() error {
+	if !s.IsPromoted() {
+		return status.Error(codes.FailedPrecondition, `pebbledash: a mirror has one member; add others after "pebbledash mirror promote"`)
+	}
+	if text := s.describeNoPeers(); text != "" {
+		return status.Error(codes.FailedPrecondition, "pebbledash: the promoted mirror admits "+text)
+	}
+	return nil
+}
+
 func (s *Mirror) clientRemedy() string {
 	names := "NAME"
 	if own := s.admission.own.Load(); own != nil && own.Subject.CommonName != "" {
@@ -222,7 +253,7 @@ func (s *Mirror) refuse(leaf *x509.Certificate, reason error) error {
 	return reason
 }
 
-// describeAdmission says who can connect, now and after a promotion. It is empty if the mirror asks for no certificates.
+// describeAdmission says who can connect, now and after a promotion. It is empty if everybody can.
 func (s *Mirror) describeAdmission() (lines []string) {
 	a := &s.cfg.Admission
 	switch {
@@ -234,10 +265,13 @@ func (s *Mirror) describeAdmission() (lines []string) {
 		lines = append(lines, a.Named)
 	}
 	if s.IgnoresCertNames() {
-		lines = append(lines, "only clients with a password, as at the source; to take a certificate's name for a login, set --client-cert-auth")
+		lines = append(lines, "only clients with a password while users are enabled, because the source is not known to take a certificate's "+
+			"name for a login; to take it, set --client-cert-auth")
 	}
-	if s.admitsNoPeers() {
-		lines = append(lines, "no other members; "+peerRemedy)
+	if text := s.describeNoPeers(); text != "" {
+		lines = append(lines, text)
+	} else if a.HasDefaultPeerPort {
+		lines = append(lines, "no members of other machines; "+peerPortRemedy)
 	}
 	if a.SelfSignedFile != "" {
 		lines = append(lines, "only clients that trust its self-signed certificate; give kube-apiserver "+a.SelfSignedFile+

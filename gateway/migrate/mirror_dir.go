@@ -40,7 +40,7 @@ type mirrorNotes struct {
 	NeedsCert bool     `json:"needsCert,omitempty"`
 	// Admitted says whose certificates the mirror has admitted.
 	Admitted Admitted `json:"admitted,omitempty"`
-	// IgnoresCertNames is set if the source takes no certificate's name for a login.
+	// IgnoresCertNames is set if the source takes no certificate's name for a login, or if that is no longer known.
 	IgnoresCertNames bool `json:"ignoresCertNames,omitempty"`
 	// Former holds the URLs of the source from before a change of Given, until a new one has continued the copy.
 	Former []string `json:"former,omitempty"`
@@ -72,6 +72,19 @@ func (n mirrorNotes) hasURLs(urls []string) bool {
 	return slices.Equal(slices.Sorted(slices.Values(urls)), n.Given)
 }
 
+// recordPromotion notes an earlier promotion. If what the source has admitted is forgotten too, the narrowest rules hold.
+func (n *mirrorNotes) recordPromotion(a *Admission) {
+	n.IsPromoted = true
+	if n.Admitted != "" {
+		return
+	}
+	n.IgnoresCertNames = true
+	n.Admitted = AdmittedNamed
+	if a.LimitsClients {
+		n.Admitted = AdmittedOwn
+	}
+}
+
 // DirInfo holds the facts on which the defaults of a mirror's flags depend.
 type DirInfo struct {
 	// IsEarlier is set for a copy that was set aside.
@@ -82,6 +95,10 @@ type DirInfo struct {
 	Admitted  Admitted
 	// HasPassword is set if the mirror was ever given a password for its source.
 	HasPassword bool
+	// HasData is set if the directory has a member's files.
+	HasData bool
+	// HasPeers is set if that member has had others beside it. So it was promoted, even if the notes are lost.
+	HasPeers bool
 }
 
 // ReadDirInfo describes a mirror's data directory, which may be missing. It changes nothing.
@@ -90,8 +107,10 @@ func ReadDirInfo(dataDir string) (DirInfo, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		err = checkUnused(dataDir)
 	}
+	hasData, obstacle := member.HoldsMember(dataDir) // The member's start reports the obstacle.
 	return DirInfo{
 		IsEarlier: notes.IsEarlier, IsPromoted: notes.IsPromoted, NeedsCert: notes.NeedsCert, Admitted: notes.Admitted, HasPassword: notes.HasPassword,
+		HasData: hasData || obstacle != nil, HasPeers: member.HasPeers(dataDir),
 	}, err
 }
 
@@ -186,6 +205,11 @@ func (d *mirrorDir) load(cfg MirrorConfig) (err error) {
 			return fmt.Errorf("cannot move the copy of the former source to %s: %w", to, err)
 		}
 		cfg.Logger.Warn("beginning a new copy; the earlier one keeps its history until you delete it", "earlier_copy", to)
+	}
+	if cfg.IsPromoted && !d.saved.IsPromoted {
+		if err := d.update(func(n *mirrorNotes) { n.recordPromotion(&cfg.Admission) }); err != nil {
+			return err
+		}
 	}
 	hasNewSource := len(cfg.From.URLs) > 0 && !d.saved.hasURLs(cfg.From.URLs)
 	hasPassword := d.saved.HasPassword || cfg.From.User != ""

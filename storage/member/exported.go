@@ -251,3 +251,8 @@ func HoldsMember(dataDir string) (bool, error) {
 	}
 	return false, facts.Obstacle
 }
+
+// HasPeers reports whether the member in a data directory is known to have had others beside it when it last ran.
+func HasPeers(dataDir string) bool {
+	return len(datadir.Survey(DataDirConfig{DataDir: dataDir}).Peers.Value) > 0
+}

@@ -6,9 +6,12 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/url"
+	"slices"
 	"strings"
 	"time"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/gateway"
@@ -80,6 +83,9 @@ func (s *memberServer) startMirror() (<-chan error, error) {
 	if mirror == nil {
 		return nil, nil
 	}
+	if err := s.recordMirrorPeerURLs(); err != nil {
+		s.env.Logger.Warn("cannot record the mirror's peer URLs, so other members might not reach it", "error", err)
+	}
 	if err := mirror.Start(s.lifetime, s.gateway.Destination(), s.member.RevisionTime); err != nil {
 		if s.lifetime.Err() != nil {
 			err = nil
@@ -94,6 +100,25 @@ func (s *memberServer) startMirror() (<-chan error, error) {
 		}
 	})
 	return failed, nil
+}
+
+// recordMirrorPeerURLs puts the peer URLs of the flags into the member list. An operator often sets them long after the
+// first start. Once the mirror is promoted, only URLs that no other machine reaches give way, so "member update" lasts.
+func (s *memberServer) recordMirrorPeerURLs() error {
+	members := s.member.Members()
+	if len(members) != 1 || s.env.mirror.IsFrozen() {
+		return nil
+	}
+	isReachable := slices.ContainsFunc(members[0].PeerURLs, func(text string) bool {
+		u, err := url.Parse(text)
+		return err != nil || !options.IsLocal(*u)
+	})
+	urls, err := member.ParseURLs(options.Strings(s.env.Config.AdvertisePeerURLs))
+	if err != nil || slices.Equal(urls, members[0].PeerURLs) || (isReachable && s.env.mirror.IsPromoted()) {
+		return err
+	}
+	_, err = s.member.MemberUpdate(s.lifetime, members[0].ID, urls)
+	return err
 }
 
 // mirrorBanner returns the console's notice that the member is a mirror.

@@ -33,6 +33,7 @@
 //	address_test.go    addresses that lead to the mirror, or to a second cluster
 //	restore_test.go    restored and emptied sources
 //	promote_test.go    promotions and planned moves
+//	grow_test.go       a promoted mirror among other members
 //	guards_test.go     what a mirror refuses, and who can read it
 //	admit_test.go      the certificates that a mirror admits
 //	kubeadm_test.go    its defaults on the nodes of kubeadm

@@ -147,6 +147,7 @@ func TestKubeadmWithRevokedCertificates(t *testing.T) {
 	member := issue(t, n.source.authority, "other", "n2")
 	m.checkRefused(member)
 	require.Error(t, m.askPeerPort(t.Context(), member))
+	require.ErrorContains(t, errorOf(m.client.MemberAdd(t.Context(), []string{freeURL(t, "https")})), "--peer-cert-allowed-cn")
 	m.stop()
 	m.args = append(m.args, "--peer-cert-allowed-cn=server,n2")
 	m.start()

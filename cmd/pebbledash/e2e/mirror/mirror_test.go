@@ -85,10 +85,14 @@ func startMirror(s *source, args ...string) *mirror {
 }
 
 func (m *mirror) commandLine() []string {
-	return append([]string{
-		"mirror", "--data-dir=" + m.dir, "--listen-client-urls=" + m.clientURL, "--listen-peer-urls=" + m.peerURL,
+	words := []string{
+		"mirror", "--data-dir=" + m.dir, "--listen-client-urls=" + m.clientURL,
 		"--listen-metrics-urls=" + m.metricsURL, "--listen-operators-urls=" + m.consoleURL,
-	}, m.args...)
+	}
+	if m.peerURL != "" {
+		words = append(words, "--listen-peer-urls="+m.peerURL)
+	}
+	return append(words, m.args...)
 }
 
 // start does not wait until the mirror serves.

@@ -50,25 +50,16 @@ func TestMirror(t *testing.T) {
 
 	l.step("promote")
 	steps := l.blocks(mirrorPage, "With kubeadm")
-	l.onAll(shell + "mirror=10.41.0.1\n" + steps[0])
-	l.on(2, atMirror+"mirror=10.41.0.1\n"+steps[1])
-	l.onAll(atMirror + steps[2])
-	l.onAll(until(apiServerReady))
-	l.on(2, "kubectl get configmap before; kubectl create configmap after")
+	l.onAll(shell + steps[0])
+	l.on(1, shell+steps[1])
 
 	l.step("grow")
+	l.onAll(shell + "image=registry.example.com/pebbledash/etcd:v0.4.0 peers=https://10.41.0.1:2380,https://10.41.0.2:2380\n" + steps[2])
 	for n := 1; n <= l.size; n++ {
-		l.on(n, atMirror+"image=registry.example.com/pebbledash/etcd:v0.4.0\n"+steps[3])
-		l.on(n, until(`[[ $(pgrep -ax kube-apiserver) == *--etcd-servers=https://127.0.0.1:2379* ]] && `+apiServerReady))
-	}
-	require.Len(t, strings.Split(l.on(1, shell+"etcdctl member list"), "\n"), 3)
-
-	l.step("retire the mirror")
-	l.on(1, shell+steps[4]+until("! pgrep -f '^pebbledash mirror '"))
-	for n := 1; n <= l.size; n++ {
-		l.on(n, until(apiServerReady)+fmt.Sprint("kubectl get configmaps before after; kubectl create configmap last-", n))
+		l.on(n, until(apiServerReady)+fmt.Sprint("kubectl get configmap before; kubectl create configmap last-", n))
 	}
 	require.Len(t, strings.Split(l.on(1, shell+"etcdctl member list"), "\n"), 2)
+	require.Contains(t, l.on(1, shell+"pebbledash history versions configmaps/web -n shop"), "deleted")
 }
 
 // TestChartOfMirror mirrors a store with users, promotes the mirror, and grows it.

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -83,6 +84,9 @@ as --from-cert. Name others with --client-cert-allowed-cn, --client-crl-file or 
 It listens on 127.0.0.1: for clients on port 2479, for peers on 2480, for metrics on 2481, and with the
 console on 2483.
 
+After its promotion the same command line starts an ordinary member, which others can join. Then give
+it --join too. With that flag an empty directory is repaired from them, and begins no new mirror.
+
 It takes a member's flags. It ignores ETCD_ variables, which may be meant for the source. Set
 ` + mirrorEnv + `FROM_USER for --from-user, and so on.`
 	cmd.Args = subcommand.NoArguments
@@ -116,18 +120,21 @@ func (f *mirrorFlags) config(environ []string) (*options.CompletedConfig, error)
 	if err != nil {
 		return nil, subcommand.ConfigError{Err: err}
 	}
-	dir, err := migrate.ReadDirInfo(f.member.Member.DataDir)
+	dir, err := f.readDir()
 	if err != nil {
 		return nil, fmt.Errorf("--data-dir: %w", err)
 	}
 	if err := f.defaultSource(!dir.IsPromoted && !dir.IsEarlier); err != nil {
 		return nil, subcommand.ConfigError{Err: err}
 	}
-	mirror := &migrate.MirrorConfig{DataDir: f.member.Member.DataDir, SnapshotRate: f.snapshotRate, CompareEvery: f.compareEvery}
+	mirror := &migrate.MirrorConfig{
+		DataDir: f.member.Member.DataDir, IsPromoted: dir.IsPromoted, SnapshotRate: f.snapshotRate, CompareEvery: f.compareEvery,
+	}
 	// A promoted mirror only looks out for the source's return, and must start without its files.
 	if mirror.From, err = f.from.endpoint(); err != nil && !dir.IsPromoted && (!dir.IsEarlier || len(f.from.urls) > 0) {
 		return nil, err
 	}
+	hasPeerURLs := f.all.Changed("listen-peer-urls")
 	hasPeerPort, err := f.defaultListeners(dir)
 	if err != nil {
 		return nil, subcommand.ConfigError{Err: err}
@@ -139,6 +146,10 @@ func (f *mirrorFlags) config(environ []string) (*options.CompletedConfig, error)
 	if err := f.checkMember(cfg, dir); err != nil {
 		return nil, subcommand.ConfigError{Err: err}
 	}
+	if dir.IsPromoted && !dir.HasData && cfg.NewCluster && !f.all.Changed("join") {
+		return nil, fmt.Errorf("the promoted mirror in %s has no data, and would begin an empty store; check that its volume is mounted, "+
+			"or name the other members with --join; a new mirror needs another directory", mirror.DataDir)
+	}
 	if !hasPeerPort {
 		cfg.ListenPeerURLs = nil
 	}
@@ -146,12 +157,29 @@ func (f *mirrorFlags) config(environ []string) (*options.CompletedConfig, error)
 	if mirror.Admission, err = f.admission(cfg, dir); err != nil {
 		return nil, subcommand.ConfigError{Err: err}
 	}
+	mirror.Admission.LacksPeerPort = !hasPeerPort
+	mirror.Admission.HasDefaultPeerPort = !hasPeerURLs
 	cfg.Mirror = mirror
 	cfg.MirrorClientFlags = f.clientFlags(cfg, &mirror.Admission)
 	if f.isOnKubeadm {
 		cfg.MirrorKubeconfig = filepath.Join(kubeadmDir, "admin.conf")
 	}
 	return cfg, nil
+}
+
+// readDir describes the data directory. A promoted mirror that has lost its notes, or all its files, must stay a member.
+func (f *mirrorFlags) readDir() (migrate.DirInfo, error) {
+	dir, err := migrate.ReadDirInfo(f.member.Member.DataDir)
+	hasGrown := dir.HasPeers || (!dir.HasData && f.all.Changed("join"))
+	if hasGrown && !dir.IsPromoted {
+		dir.IsPromoted = true
+		// An empty value would pass for an older release's, which has admitted all.
+		if dir.Admitted == "" && f.from.certFile == "" {
+			dir.Admitted = migrate.AdmittedNamed
+		}
+		dir.Admitted = cmp.Or(dir.Admitted, migrate.AdmittedOwn)
+	}
+	return dir, err
 }
 
 // applyEnv sets flags from the mirror's variables.

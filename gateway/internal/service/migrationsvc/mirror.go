@@ -28,6 +28,8 @@ type Mirror interface {
 	// IsIncomplete reports whether the keys are in a state that the source has never had.
 	IsIncomplete() bool
 	IsPromoted() bool
+	// CheckGrowth returns an error if no member must be added.
+	CheckGrowth() error
 	// IgnoresCertNames reports whether a certificate's name is no login, because it is none at the source.
 	IgnoresCertNames() bool
 	// UnpurgedCopies describes the copies that a purge does not reach.
