@@ -227,6 +227,8 @@ kube-convert: build peers
 		$(KUBE) -run TestConversion
 kube-merge: build peers build-kwok
 	bin=$$($(E2E)/kube/programs.sh); KUBE_BIN=$$bin PATH=$$bin:$$PATH PEBBLEDASH_KUBE_MERGE=1 $(KUBE) -run TestMovingIn
+kube-promote: build peers
+	bin=$$($(E2E)/kube/programs.sh); KUBE_BIN=$$bin PATH=$$bin:$$PATH PEBBLEDASH_KUBE_PROMOTE=1 $(KUBE) -run TestPromotion
 kube-repair: build peers
 	PEBBLEDASH_KUBE_REPAIR_MB=$(or $(REPAIR_MB),1000) $(KUBE) -run TestRepair
 kube-tenants: build peers

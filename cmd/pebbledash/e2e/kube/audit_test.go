@@ -27,6 +27,8 @@ const (
 	auditManifests = "../../../../manifests/audit/"
 	// auditPort is the operators' port of the first member.
 	auditPort = 2383
+	// auditSender is the common name with which kube-apiserver posts its events.
+	auditSender = "kube-apiserver-etcd-client"
 	// bodyMarker is a text that the test puts into request bodies. It must not appear in the audit log.
 	bodyMarker = "confidential-text"
 )
@@ -67,25 +69,13 @@ func startAudited(t *testing.T, b binaries) *auditCluster {
 	c.creds.writeTokens(t)
 	c.kubeconfig = c.creds.kubeconfig(t, "admin", apiURL, admin)
 	c.api = newAPI(apiURL, admin, c.creds.ca)
-	require.NoError(t, c.creds.files.Issue("audit", "kube-apiserver-etcd-client"))
 	c.makeStore()
 	for i, m := range c.store {
-		m.args = append(m.args, "--listen-operators-urls=https://"+address(auditPort, i), "--console",
-			"--audit-webhook-allowed-cn=kube-apiserver-etcd-client")
+		m.args = append(m.args, "--listen-operators-urls=https://"+address(auditPort, i), "--console", "--audit-webhook-allowed-cn="+auditSender)
 	}
 	c.startStore(t, c.store...)
 
-	local := strings.NewReplacer("/etc/kubernetes/audit", dir, "10.0.0.1", "127.0.0.1",
-		"/etc/kubernetes/pki/etcd/ca", c.creds.path("ca"), "/etc/kubernetes/pki/apiserver-etcd-client", c.creds.path("audit"))
-	read := func(name string) string {
-		text, err := os.ReadFile(auditManifests + name)
-		require.NoError(t, err)
-		return local.Replace(string(text))
-	}
-	for _, name := range []string{"policy.yaml", "webhook.kubeconfig"} {
-		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(read(name)), 0o600))
-	}
-	flags := regexp.MustCompile(`(?m)^--.*`).FindAllString(read("kube-apiserver.flags"), -1)
+	flags := c.installWebhook(t, address(auditPort, 0))
 	if testing.Short() {
 		flags = append(flags, "--audit-webhook-initial-backoff=5s")
 	}
@@ -94,6 +84,23 @@ func startAudited(t *testing.T, b binaries) *auditCluster {
 	c.kubectl(t, "create", "clusterrolebinding", "dev", "--clusterrole=cluster-admin", "--group=dev")
 	poll(t, stepTimeout, "the users' rights", func(ctx context.Context) bool { return c.client("alice").Status(ctx, "/api/v1/pods") == http.StatusOK })
 	return c
+}
+
+// installWebhook installs the files of manifests/audit for a member's operators' address. It returns kube-apiserver's flags.
+func (c *cluster) installWebhook(t *testing.T, member string) []string {
+	t.Helper()
+	require.NoError(t, c.creds.files.Issue("audit", auditSender))
+	local := strings.NewReplacer("/etc/kubernetes/audit", c.dir, "10.0.0.1:2383", member,
+		"/etc/kubernetes/pki/etcd/ca", c.creds.path("ca"), "/etc/kubernetes/pki/apiserver-etcd-client", c.creds.path("audit"))
+	read := func(name string) string {
+		text, err := os.ReadFile(auditManifests + name)
+		require.NoError(t, err)
+		return local.Replace(string(text))
+	}
+	for _, name := range []string{"policy.yaml", "webhook.kubeconfig"} {
+		require.NoError(t, os.WriteFile(filepath.Join(c.dir, name), []byte(read(name)), 0o600))
+	}
+	return regexp.MustCompile(`(?m)^--.*`).FindAllString(read("kube-apiserver.flags"), -1)
 }
 
 func (c *auditCluster) client(user string) *api { return newAPI(apiURL, c.tokens[user], c.creds.ca) }
