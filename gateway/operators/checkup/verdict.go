@@ -113,7 +113,7 @@ func (v *Verdict) addFailure(endpoint string, err error) {
 	i := slices.IndexFunc(v.Members, func(m MemberStatus) bool { return m.IsAt(endpoint) })
 	switch {
 	case v.AnsweredBy == "":
-		v.Findings = append(v.Findings, Finding{Level: Bad, Summary: endpoint + " does not answer.", Advice: err.Error()})
+		v.Findings = append(v.Findings, Finding{Level: Bad, Summary: endpoint + " gives no status.", Advice: err.Error()})
 	case i >= 0 && v.Members[i].IsReady:
 		v.Findings = append(v.Findings, Finding{
 			Level: Warn, BlocksStop: true, Members: []string{v.Members[i].Name},

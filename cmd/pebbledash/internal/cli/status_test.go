@@ -4,11 +4,16 @@ import (
 	"encoding/json"
 	"net/http"
 	"net/http/httptest"
+	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/gateway/operators/checkup"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
@@ -56,6 +61,37 @@ func TestStatusBesideLastRelease(t *testing.T) {
 	c[2].Config().Binary = server.PebbledashOnly(t).Path
 	require.NoError(t, c[2].Restart(t.Context()))
 	require.Regexp(t, "(?s)as m3 sees it.*m1 runs an older release.*Any one member may be stopped", statusAt(t, 0, at, "--wait"))
+}
+
+func TestStatusOfMirror(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a mirror")
+	}
+	program := server.PebbledashOnly(t).Path
+	source := server.Run(t, server.Config{Binary: program})
+	urls, err := server.FreeURLs(3)
+	require.NoError(t, err)
+	server.RunProgram(t, exec.Command(program, "mirror", "--from="+source.Endpoint(), "--data-dir="+t.TempDir(), "--listen-client-urls="+urls[0],
+		"--listen-peer-urls="+urls[1], "--listen-operators-urls="+urls[2]), filepath.Join(t.TempDir(), "log"))
+	require.Regexp(t, "mirror: +in step, .* behind "+source.Endpoint(), statusAt(t, 0, urls[0], "--wait"))
+}
+
+// A learner refuses nearly all calls, but must tell why the cluster is not ready.
+func TestStatusAtLearner(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a cluster")
+	}
+	c := server.PrepareCluster(t, server.Config{Binary: server.PebbledashOnly(t).Path}, 2)
+	c[:1].SetInitialCluster()
+	require.NoError(t, c[:1].Start(t.Context()))
+	conn, _, err := dial.One(t.Context(), dial.Config{DialTimeout: time.Minute}, c[0].Endpoint())
+	require.NoError(t, err)
+	defer conn.Close()
+	_, err = pb.NewClusterClient(conn).MemberAdd(t.Context(), &pb.MemberAddRequest{PeerURLs: []string{c[1].PeerURL()}, IsLearner: true})
+	require.NoError(t, err)
+	c[1].AddArgs("--initial-cluster-state=existing")
+	require.NoError(t, c[1].Restart(t.Context()))
+	require.Regexp(t, "(?s)m2 .* learner +not ready.*as m2 sees it.*m2: The member is a learner", statusAt(t, exitFailed, c[1].Endpoint()))
 }
 
 // A member that waits for its repair answers only probes.

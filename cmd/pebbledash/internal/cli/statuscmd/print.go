@@ -160,6 +160,9 @@ func (s screen) printFindings() {
 }
 
 func (s screen) conclusion() string {
+	if !s.IsReady && s.Mirror != nil {
+		return "Not ready: " + strings.Join(s.WaitsFor, "; ") + "."
+	}
 	if !s.IsReady {
 		return "Not ready, so stop no member: " + strings.Join(s.WaitsFor, "; ") + "."
 	}

@@ -68,7 +68,7 @@ a full quota, because a restart may be their remedy. It is 1 if the time runs ou
 		case err != nil:
 			return err
 		case len(v.Members) == 0:
-			return errors.New("no member answers; check that the members run, and check --endpoints")
+			return errors.New("no member gives its status; the findings say why")
 		case waits && !v.IsReady:
 			return fmt.Errorf("stop no member: the cluster is not ready after %v", *timeout)
 		case !waits && v.NeedsAttention:
