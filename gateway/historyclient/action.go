@@ -26,18 +26,34 @@ type Action struct {
 }
 
 // Summary returns a one-line description of the action.
-func (a *Action) Summary() string {
+func (a *Action) Summary() string { return a.SummaryWith(len(a.Deleted)) }
+
+// SummaryWith is like Summary, for a caller that has counted the deleted objects itself.
+func (a *Action) SummaryWith(numDeleted int) string {
 	text := Deleted
 	if !a.IsFinished {
 		text = "being deleted"
 	}
-	switch len(a.Deleted) {
+	switch numDeleted {
 	case 0: // The objects might not be among the selected changes.
 		return text
 	case 1:
 		return text + ", with 1 object"
 	}
-	return fmt.Sprintf("%s, with %d objects", text, len(a.Deleted))
+	return fmt.Sprintf("%s, with %d objects", text, numDeleted)
+}
+
+// CauseFolders returns the prefixes of the keys of namespaces and of definitions, in this order.
+func CauseFolders(prefix route.Prefix) [2]string {
+	return [2]string{prefix.Root() + "namespaces/", prefix.Root() + "apiextensions.k8s.io/customresourcedefinitions/"}
+}
+
+// CauseKeys returns the keys whose deletion can change an object: its own, its namespace's, and its definition's. If several
+// are being deleted, the first counts.
+func CauseKeys(prefix route.Prefix, key string) [3]string {
+	folders := CauseFolders(prefix)
+	ref := search.ObjectRefOf(prefix, []byte(key))
+	return [3]string{key, folders[0] + string(ref.Namespace), folders[1] + search.ResourceName(prefix, string(ref.Path))}
 }
 
 // Actions finds the actions among the changes of one control plane, and sets Record.Cause in the changes that follow
@@ -45,12 +61,11 @@ func (a *Action) Summary() string {
 //
 // REQUIRES: the records are sorted by revision.
 func Actions(prefix route.Prefix, records []*Record) (all []*Action) {
-	namespaces := prefix.Root() + "namespaces/"
-	definitions := prefix.Root() + "apiextensions.k8s.io/customresourcedefinitions/"
+	folders := CauseFolders(prefix)
 	running := map[string]*Action{} // by the key of the namespace or definition
 	for _, r := range records {
-		ref := search.ObjectRefOf(prefix, []byte(r.Key))
-		if a := cmp.Or(running[r.Key], running[namespaces+string(ref.Namespace)], running[definitions+search.ResourceName(prefix, string(ref.Path))]); a != nil {
+		causes := CauseKeys(prefix, r.Key)
+		if a := cmp.Or(running[causes[0]], running[causes[1]], running[causes[2]]); a != nil {
 			r.Cause = a.Request.Revision
 			if r.ChangeType == Deleted && r.Key == a.Request.Key {
 				a.IsFinished = true
@@ -60,15 +75,15 @@ func Actions(prefix route.Prefix, records []*Record) (all []*Action) {
 			}
 			continue
 		}
-		name := string(ref.Name)
+		name := string(search.ObjectRefOf(prefix, []byte(r.Key)).Name)
 		at := fmt.Sprintf("--at=%d", r.Revision-1)
 		a := &Action{Request: r}
 		switch {
 		case !slices.ContainsFunc(r.Changes, changesDeletion):
 			continue
-		case r.Key == namespaces+name:
+		case r.Key == folders[0]+name:
 			a.UndoArgs = []string{"-n", name, at}
-		case r.Key == definitions+name && !strings.HasPrefix(name, "-"):
+		case r.Key == folders[1]+name && !strings.HasPrefix(name, "-"):
 			a.UndoArgs = []string{"customresourcedefinitions/" + name, name, "-A", at}
 		default:
 			continue

@@ -4,7 +4,11 @@ import (
 	"slices"
 	"strings"
 
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+
 	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
 // AuthorsFunc returns the users who may have written the version v. Normally, prev is the previous version of the same
@@ -17,6 +21,28 @@ func (r *Record) Managers() (names []string) {
 		names = append(names, m.String())
 	}
 	return names
+}
+
+// Controller reports whether a controller seems to have made the change, and returns a name for [Record.IsBy]. The name is empty
+// if nothing is known but that a controller owns the object. obj is the changed or deleted object, or nil.
+func (r *Record) Controller(obj *unstructured.Unstructured) (name string, ok bool) {
+	hasOtherUser := func(prefixes ...string) bool {
+		return slices.ContainsFunc(r.Authors, func(a *historypb.Author) bool {
+			return a.Impersonator != "" || !slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(a.User, p) })
+		})
+	}
+	switch {
+	case hasOtherUser("system:apiserver", "system:kube-", "system:node:", "system:serviceaccount:"),
+		slices.ContainsFunc(r.FieldManagers, func(m objects.Manager) bool { return objects.IsTool(m.Name) }):
+		return "", false
+	case len(r.FieldManagers) > 0:
+		return r.FieldManagers[0].Name, true
+	case obj == nil || metav1.GetControllerOf(obj) == nil:
+		return "", false // A deletion has no field manager, and a service account may be that of a person's pipeline.
+	case len(r.Authors) > 0:
+		return r.Authors[0].User, true
+	}
+	return "", true
 }
 
 // Byline names the authors and the field managers of the change.

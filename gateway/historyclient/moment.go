@@ -20,6 +20,9 @@ const MomentHelp = `now, "10 minutes ago", 90m, 14:05, "yesterday 2:05 PM", "202
 // The errors of the parsers complete a sentence that begins with the user's text.
 var errNoMoment = errors.New("is not a time or a revision; use a value such as " + MomentHelp)
 
+// shownRevision matches a revision as the console shows it, with blanks between the thousands.
+var shownRevision = regexp.MustCompile(`^(?i:revision )?(\d+|\d{1,3}(?: \d{3})+)$`)
+
 var article = regexp.MustCompile(`^an? `)
 
 // normalize removes the quotes, invisible characters and unusual blanks that come with pasted text.
@@ -55,7 +58,11 @@ func ParseMoment(text string, now time.Time) (*historypb.Moment, error) {
 	if text = normalize(text); IsNow(text) {
 		return &historypb.Moment{At: &historypb.Moment_Time{Time: nowMillis}}, nil
 	}
-	if rev, err := strconv.ParseInt(text, 10, 64); err == nil {
+	digits := text
+	if match := shownRevision.FindStringSubmatch(text); match != nil {
+		digits = strings.ReplaceAll(match[1], " ", "")
+	}
+	if rev, err := strconv.ParseInt(digits, 10, 64); err == nil {
 		if rev < 1 {
 			return nil, fmt.Errorf("%q is not a revision; the first revision is 1", text)
 		}

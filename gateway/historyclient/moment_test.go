@@ -124,3 +124,15 @@ func FuzzParseMoment(f *testing.F) {
 		require.True(t, m.GetRevision() > 0 || (m.GetTime() >= 0 && (m.GetTime() <= now.UnixMilli() || m.GetTime() == 1<<52)), "%v", m)
 	})
 }
+
+func TestRevisionCopiedFromPage(t *testing.T) {
+	for text, want := range map[string]int64{"2\u202f195": 2195, " 1 002 195 ": 1002195, "revision 2\u00a0195": 2195, "Revision 7": 7} {
+		m, err := historyclient.ParseMoment(text, time.UnixMilli(1e12))
+		require.NoError(t, err, text)
+		require.Equal(t, want, m.GetRevision(), text)
+	}
+	for _, bad := range []string{"2 19", "2195 2200", "revision"} {
+		_, err := historyclient.ParseMoment(bad, time.UnixMilli(1e12))
+		require.Error(t, err, bad)
+	}
+}

@@ -17,7 +17,7 @@
 //	changes.go        the changed fields between two versions
 //	diff.go           unified diffs of two versions, as YAML
 //	secret.go         redaction of the data in Secrets
-//	fieldmanager.go   the field managers that made a change; detection of changes that mark an object for deletion
+//	fieldmanager.go   the field managers that made a change, and those of people; detection of changes that mark an object for deletion
 //	lastmanager.go    fast lookup of an object's newest field manager
 //	manifest.go       manifests for kubectl apply, with special rules for Jobs and Pods; their order; objects that need none
 //

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"reflect"
 	"slices"
+	"strings"
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -27,6 +28,28 @@ func (m Manager) String() string {
 		return m.Name + "(" + m.Subresource + ")"
 	}
 	return m.Name
+}
+
+// UndoManager is the field manager of "pebbledash history apply".
+const UndoManager = "pebbledash-history"
+
+// toolManagers matches the names of the field managers that write on behalf of people. Every other manager counts as a
+// controller. A star stands for any ending.
+var toolManagers = []string{
+	"kubectl*", "oc", "kubeadm", "calicoctl*", "istioctl", "k9s",
+	"helm*", "argocd*", "flux", "kustomize-controller", "kapp", "tanka", "skaffold",
+	"terraform*", "hashicorp", "pulumi*", "openapi-generator", // Ansible's field manager is named openapi-generator.
+	"dashboard", "headlamp", "mozilla", "node-fetch", // web consoles and the Lens IDE
+	"curl", "python-*", "before-first-apply", UndoManager,
+}
+
+// IsTool reports whether a field manager writes on behalf of people. It ignores case.
+func IsTool(manager string) bool {
+	manager = strings.ToLower(manager)
+	return slices.ContainsFunc(toolManagers, func(pattern string) bool {
+		prefix, hasStar := strings.CutSuffix(pattern, "*")
+		return manager == pattern || (hasStar && strings.HasPrefix(manager, prefix))
+	})
 }
 
 // A managedEntry is an item of an object's managedFields.

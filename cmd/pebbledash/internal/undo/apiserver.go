@@ -14,11 +14,13 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/dynamic"
+
+	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
 const (
 	// fieldManager is the field manager name that the undo uses for its writes.
-	fieldManager = "pebbledash-history"
+	fieldManager = objects.UndoManager
 	// maxRequests limits the number of concurrent requests to kube-apiserver.
 	maxRequests = 8
 	// pollInterval is the time between two polls of kube-apiserver.

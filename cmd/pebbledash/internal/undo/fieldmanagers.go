@@ -15,16 +15,6 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// toolManagers matches the names of the field managers that write on behalf of people. Every other manager counts as a
-// controller.
-var toolManagers = []string{
-	"kubectl*", "oc", "kubeadm", "calicoctl*", "istioctl", "k9s",
-	"helm*", "argocd*", "flux", "kustomize-controller", "kapp", "tanka", "skaffold",
-	"terraform*", "hashicorp", "pulumi*", "openapi-generator", // Ansible's field manager is named openapi-generator.
-	"dashboard", "headlamp", "mozilla", "node-fetch", // web consoles and the Lens IDE
-	"curl", "python-*", "before-first-apply", fieldManager,
-}
-
 // toolAnnotations lists annotations that kubectl and Helm add to objects. A field manager that wrote one of these
 // annotations is taken to be a person's tool rather than a controller.
 var toolAnnotations = []string{corev1.LastAppliedConfigAnnotation, "meta.helm.sh/release-name"}
@@ -86,7 +76,7 @@ func (p *Plan) owners(obj *unstructured.Unstructured) (all owners) {
 
 func (p *Plan) ownerOf(entry metav1.ManagedFieldsEntry) owner {
 	o := owner{manager: entry.Manager, subfields: fieldsOf(entry)}
-	o.person = matchesAny(toolManagers, o.manager) || matchesAny(p.Managers, o.manager) || o.hasToolAnnotation()
+	o.person = objects.IsTool(o.manager) || matchesAny(p.Managers, o.manager) || o.hasToolAnnotation()
 	return o
 }
 

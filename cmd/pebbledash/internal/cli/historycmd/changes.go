@@ -104,7 +104,9 @@ objects that went with it and the command that undoes it.`
 				unreadable++
 			case !matches(selector, before.Object, before.Before):
 			case !*withStatus && r.OnlyStatus():
-				numHidden++
+				if *by == "" || r.IsBy(*by) {
+					numHidden++
+				}
 			default:
 				all = append(all, r)
 			}
