@@ -13,14 +13,7 @@ func (c Caller) ControlPlanes(all []route.Prefix) []route.Prefix {
 	if len(all) == 0 || Admin(c) == nil {
 		return all
 	}
-	var permissions []auth.Permission
-	if u, err := c.State.User(c.User()); err == nil {
-		for _, name := range u.Roles {
-			if role, err := c.State.Role(name); err == nil {
-				permissions = append(permissions, role.Permissions...)
-			}
-		}
-	}
+	permissions := c.Permissions()
 	return slices.DeleteFunc(slices.Clone(all), func(prefix route.Prefix) bool {
 		// A readable range either covers the start of the control plane, or starts inside it.
 		root := []byte(prefix.Root())
@@ -28,6 +21,21 @@ func (c Caller) ControlPlanes(all []route.Prefix) []route.Prefix {
 			return bytes.HasPrefix(p.Key, root) && c.MayRead(p.Key, nil)
 		})
 	})
+}
+
+// Permissions returns the permissions of all the caller's roles. Use MayRead to check one.
+func (c Caller) Permissions() (all []auth.Permission) {
+	if c.User() == "" {
+		return nil
+	}
+	if u, err := c.State.User(c.User()); err == nil {
+		for _, name := range u.Roles {
+			if role, err := c.State.Role(name); err == nil {
+				all = append(all, role.Permissions...)
+			}
+		}
+	}
+	return all
 }
 
 // Owns reports whether the caller is a known user who may write all keys of a control plane.

@@ -40,14 +40,23 @@ type changesPage struct {
 	problem
 	scope scope
 	// Filter, From and To are the URL's query parameters, as in ?of=deployments/&from=2h&to=1h. An empty Filter selects
-	// all objects.
+	// all keys.
 	Filter, From, To string
+	// UpTo is the revision at which the page starts. It is 0 on the period's first page.
+	UpTo     int64
+	Readable []link
 	// By selects the changes of one user or field manager.
 	By string
-	// records holds the changes that were read, the newest first.
-	records           []*historyclient.Record
+	// records holds the selected changes, the newest first. It lacks those that belong to actions.
+	records           []record
+	actions           actions
 	ShowStatusChanges bool
+	ShowControllers   bool
 	Changes           []versionRow // the newest first
+	// Controllers holds the busiest of the controllers whose changes are left out. HiddenControllerChanges counts all those
+	// changes.
+	Controllers             []controller
+	HiddenControllerChanges int64
 	// HiddenStatusChanges is the number of changes that are left out of the page because they affect only an object's
 	// status.
 	HiddenStatusChanges int64
@@ -58,8 +67,26 @@ type changesPage struct {
 	Head           *historypb.Head
 	Command        string
 	RestoreCommand string
+	// CommandPrefix is the prefix of the keys that the commands cover. It is set only if the page has other keys too.
+	CommandPrefix string
 	// Gaps holds the gaps that the page's period touches.
 	Gaps []*historyclient.Record
+}
+
+// Within returns the prefix of the page's keys, if the form does not show it.
+func (p *changesPage) Within() string {
+	if p.Filter != "" {
+		return ""
+	}
+	return p.scope.Prefix
+}
+
+// record is a change that has been described.
+type record struct {
+	*historyclient.Record
+	// isByController and controller are the results of [historyclient.Record.Controller].
+	isByController bool
+	controller     string
 }
 
 // maxCommandObjects limits how many objects are named in the page's suggested command.
@@ -82,7 +109,7 @@ func (p *changesPage) arguments() (args []string) {
 		args = append(args, change.Key)
 	}
 	slices.Sort(args)
-	if args = slices.Compact(args); len(args) > maxCommandObjects || p.NextPageRevision > 0 || p.Incomplete {
+	if args = slices.Compact(args); len(args) > maxCommandObjects || p.NextPageRevision > 0 || p.UpTo > 0 || p.Incomplete || p.HiddenControllerChanges > 0 {
 		return nil
 	}
 	return args
@@ -93,6 +120,9 @@ func (c *console) changesBetween(r *http.Request) (string, any, error) {
 	q := r.URL.Query()
 	p := &changesPage{Filter: strings.TrimSpace(q.Get("of")), From: cmp.Or(q.Get("from"), "5m"), To: q.Get("to"), ShowStatusChanges: q.Get("status") == "yes"}
 	p.By = strings.TrimSpace(q.Get("by"))
+	p.ShowControllers = q.Get("controllers") == "yes"
+	p.UpTo, _ = strconv.ParseInt(q.Get("upto"), 10, 64) // Only the page's own link sets it.
+	p.Readable = readableLinks(r, "changed", "of")
 	err := c.fillChanges(r, p)
 	if err != nil {
 		err = p.capture(err)
@@ -101,7 +131,10 @@ func (c *console) changesBetween(r *http.Request) (string, any, error) {
 }
 
 func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
-	if p.scope, err = c.scopeOf(r, cmp.Or(p.Filter, c.prefix.Root())); err != nil {
+	isTyped := p.Filter != ""
+	if !isTyped {
+		p.scope, p.Filter = c.defaultScope(r)
+	} else if p.scope, err = c.scopeOf(r, p.Filter); err != nil {
 		return err
 	}
 	req := c.request(p.scope)
@@ -123,19 +156,42 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	}
 	req.From = member.Moment{Revision: max(p.Head.From, by.ReadableSince(req.Key, req.End))}
 	req.To = member.Moment{Revision: p.Head.To}
+	if p.UpTo > 0 {
+		req.To.Revision = min(max(p.UpTo, req.From.Revision), p.Head.To)
+	}
 	req.ChangedOnly = true
+	if err := c.readPage(r.Context(), by, req, p); err != nil {
+		return err
+	}
+	if isTyped && p.scope.Namespace == "" && len(p.records)+len(p.Changes)+len(p.Gaps) == 0 {
+		if ok, err := c.hasVersions(r, p.scope, req.From); !ok && err == nil {
+			return cmp.Or(checkHistoryStart(p.Head),
+				status.Errorf(codes.NotFound, "object or key %q did not exist at the selected time or at any time since", p.Filter))
+		}
+	}
+	c.addCommands(p)
+	return nil
+}
+
+// readPage adds the rows of the newest changes that req selects. It may shorten the period of req.
+func (c *console) readPage(ctx context.Context, by gateway.Caller, req *member.VersionsRequest, p *changesPage) error {
+	olderRev, err := c.findActions(ctx, by, req, p)
+	if err != nil {
+		return err
+	}
+	req.From.Revision = max(req.From.Revision, olderRev)
 	// There are two ways to find the changes. readByKey visits every selected key, so it suits a single namespace or
 	// object. readByRevision visits every change in the period, so it suits large selections.
 	isNarrow := p.scope.Namespace != "" || p.scope.Name != ""
 	var all pairs
 	if !isNarrow {
-		all, err = c.readByRevision(r.Context(), req, p)
+		all, err = c.readByRevision(ctx, req, p)
 	}
 	if isNarrow || errors.Is(err, mvcc.ErrCompacted) {
-		all, err = c.readByKey(r.Context(), by, req, p)
+		all, err = c.readByKey(ctx, by, req, p)
 	}
 	if isNarrow && err == nil && p.Incomplete {
-		if last, lerr := c.readByRevision(r.Context(), req, p); !errors.Is(lerr, mvcc.ErrCompacted) {
+		if last, lerr := c.readByRevision(ctx, req, p); !errors.Is(lerr, mvcc.ErrCompacted) {
 			all = last
 			err = lerr
 			p.Incomplete = false
@@ -144,19 +200,22 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := c.addRows(r.Context(), p, &all); err != nil {
+	if err := c.addRows(ctx, p, &all); err != nil {
 		return err
 	}
+	p.NextPageRevision = max(p.NextPageRevision, olderRev)
 	c.foldRows(p)
-	if p.Filter != "" && p.scope.Namespace == "" && len(all.all) == 0 && len(p.Gaps) == 0 {
-		if ok, err := c.hasVersions(r, p.scope, req.From); !ok && err == nil {
-			return cmp.Or(checkHistoryStart(p.Head),
-				status.Errorf(codes.NotFound, "object or key %q did not exist at the selected time or at any time since", p.Filter))
-		}
-	}
+	return c.addActionRows(ctx, by, p)
+}
+
+// addCommands suggests the commands that list and undo the page's changes.
+func (c *console) addCommands(p *changesPage) {
 	args := p.arguments()
 	if args == nil {
-		return nil
+		return
+	}
+	if p.Filter == "" && slices.ContainsFunc(p.Changes, func(row versionRow) bool { return !strings.HasPrefix(row.Key, c.prefix.Root()) }) {
+		p.CommandPrefix = c.prefix.Root()
 	}
 	// Use revisions rather than times, so that the commands mean the same whenever and wherever they are run.
 	bounds := []string{"--from=" + strconv.FormatInt(p.Head.From, 10), "--to=" + strconv.FormatInt(p.Head.To, 10)}
@@ -167,13 +226,14 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	if p.Head.From > mvcc.FirstRevision && p.Head.From >= p.Head.Since {
 		p.RestoreCommand = c.command("apply", append(args, atFlag(p.Head.From))...)
 	}
-	return nil
 }
 
 // pair is a version and its predecessor, if it has one.
 type pair struct{ before, after *historypb.Version }
 
 func (p *pair) size() int { return len(p.after.Key) + len(p.before.GetValue()) + len(p.after.Value) }
+
+func (p *pair) cost() int { return objects.Cost(p.before.GetValue()) + objects.Cost(p.after.Value) }
 
 // pairs is a list of changes. When the list grows too large, its oldest changes are discarded.
 type pairs struct {
@@ -208,7 +268,7 @@ func (p *pairs) sortAndTrim() {
 // isWanted reports whether the page should show a key. The key must lie in the range returned by p.scope.keys().
 func (c *console) isWanted(p *changesPage, key []byte) bool {
 	hidesHeartbeats := p.Filter == "" || p.scope.Namespace != ""
-	return p.scope.has(c.prefix, key) && (!hidesHeartbeats || !historyclient.IsHeartbeat(c.prefix.Root(), string(key)))
+	return p.scope.has(c.prefix, key) && (!hidesHeartbeats || !c.isHeartbeat(string(key)))
 }
 
 // readByRevision reads the page's changes in batches of revisions, newest batch first. It returns mvcc.ErrCompacted if
@@ -218,12 +278,12 @@ func (c *console) readByRevision(ctx context.Context, req *member.VersionsReques
 		return all, mvcc.ErrCompacted
 	}
 	read := 0
-	to := p.Head.To
+	to := req.To.Revision
 	for revisions := int64(firstBatchRevisions); to > req.From.Revision && read < maxChangesRead && len(all.all) < maxPairs && all.newestDroppedRev == 0; revisions *= 2 {
 		from := max(req.From.Revision+1, to-revisions+1)
 		err := c.eachChange(ctx, req.Key, req.End, from, to, func(e *mvccpb.Event) error {
 			read++
-			if c.isWanted(p, e.Kv.Key) {
+			if c.isWanted(p, e.Kv.Key) && p.actions.of(c.prefix, e.Kv.Key, e.Kv.ModRevision) == nil {
 				v := versionOf(e.Kv)
 				v.Deleted = e.Type == mvccpb.Event_DELETE
 				all.add(pair{after: v})
@@ -277,7 +337,7 @@ func (c *console) readByKey(ctx context.Context, by gateway.Caller, req *member.
 			change.before = before
 		}
 		before = v
-		if v.Revision > req.From.Revision && c.isWanted(p, v.Key) {
+		if v.Revision > req.From.Revision && c.isWanted(p, v.Key) && p.actions.of(c.prefix, v.Key, v.Revision) == nil {
 			all.add(change)
 		}
 		return nil
@@ -294,9 +354,9 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 	all.sortAndTrim()
 	describedBytes := 0
 	costBytes := 0
-	// The page's counts after the last complete revision.
 	rows := 0
-	hidden := int64(0)
+	// numComplete is the length of p.records after the last complete revision.
+	numComplete := 0
 	for i, change := range all.all {
 		rev := change.after.Revision
 		newestRev := all.all[0].after.Revision
@@ -304,13 +364,11 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 			if rev <= all.newestDroppedRev {
 				break
 			}
-			rows = len(p.records)
-			hidden = p.HiddenStatusChanges
+			numComplete = len(p.records)
 		}
-		if len(p.records) == maxRows || ((describedBytes > maxDescribeBytes || costBytes > maxVersionCostBytes) && rev != newestRev) {
+		if rows == maxRows || ((describedBytes > maxDescribeBytes || costBytes > maxVersionCostBytes) && rev != newestRev) {
 			if rev != newestRev {
-				p.records = p.records[:rows]
-				p.HiddenStatusChanges = hidden
+				p.records = p.records[:numComplete]
 			}
 			p.continueAt(rev, newestRev)
 			return nil
@@ -319,25 +377,18 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 			return err
 		}
 		describedBytes += change.size()
-		costBytes += objects.Cost(change.before.GetValue()) + objects.Cost(change.after.Value)
-		describer := historyclient.Describer{Prefix: c.prefix, Excerpt: shorten, IsLimited: true}
-		if change.before != nil {
-			describer.Describe(change.before)
+		costBytes += change.cost()
+		r, err := c.describe(ctx, change)
+		if err != nil {
+			return err
 		}
-		if change.after.Time == 0 {
-			var err error
-			if change.after.Time, err = c.revisionTime(ctx, change.after.Revision); err != nil {
-				return err
-			}
-		}
-		describer.Authors = c.authors(ctx)
-		record := describer.Describe(change.after)
-		if !p.ShowStatusChanges && record.OnlyStatus() {
-			p.HiddenStatusChanges++
+		if p.By != "" && !r.IsBy(p.By) {
 			continue
 		}
-		record.Condense()
-		p.records = append(p.records, record)
+		p.records = append(p.records, r)
+		if !p.hidesStatus(r) && !p.mayHideController(r) {
+			rows++
+		}
 	}
 	if all.newestDroppedRev != 0 {
 		p.continueAt(all.newestDroppedRev, all.all[0].after.Revision)
@@ -345,23 +396,71 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 	return nil
 }
 
-// foldRows turns p.records into the page's rows. It shows an action as one row.
-func (c *console) foldRows(p *changesPage) {
-	slices.Reverse(p.records)
-	all := historyclient.Actions(c.prefix, p.records)
-	actions, records := historyclient.Fold(historyclient.FilterBy(p.By, p.records), all)
-	for _, r := range slices.Backward(records) {
-		row := c.rowOf(p.Head, r)
-		if a := actions[r]; a != nil {
-			row.ChangeType = historyclient.Deleted
-			row.Summary = a.Summary()
-			row.UndoCommand = c.command("apply", a.UndoArgs...)
-			for _, key := range a.Deleted {
-				row.Deleted = append(row.Deleted, versionRow{Key: key, ShortKey: c.shortKey(key)})
-			}
-		}
-		p.Changes = append(p.Changes, row)
+// describe returns the condensed record of a change.
+func (c *console) describe(ctx context.Context, change pair) (r record, err error) {
+	describer := historyclient.Describer{Prefix: c.prefix, Excerpt: shorten, IsLimited: true}
+	if change.before != nil {
+		describer.Describe(change.before)
 	}
+	if change.after.Time == 0 {
+		if change.after.Time, err = c.revisionTime(ctx, change.after.Revision); err != nil {
+			return r, err
+		}
+	}
+	describer.Authors = c.authors(ctx)
+	r.Record = describer.Describe(change.after)
+	r.controller, r.isByController = r.Controller(cmp.Or(describer.Object, describer.Before))
+	r.Condense()
+	return r, nil
+}
+
+func (p *changesPage) hidesStatus(r record) bool { return !p.ShowStatusChanges && r.OnlyStatus() }
+
+// mayHideController reports whether the change is a controller's, and the user has not asked for it.
+func (p *changesPage) mayHideController(r record) bool {
+	return r.isByController && !p.ShowControllers && p.By == "" && p.scope.Name == "" && !r.OnlyStatus()
+}
+
+const (
+	// maxControllerRows is the number of controllers' changes that a page shows unasked. More would bury those of people.
+	maxControllerRows = 20
+	// maxNamedControllers limits how many controllers a page names.
+	maxNamedControllers = 10
+)
+
+// controller counts the changes of one controller. Its name is empty if the writer is unknown.
+type controller struct {
+	Name    string
+	Changes int64
+}
+
+// foldRows turns p.records into the page's rows, and counts the changes that it leaves out.
+func (c *console) foldRows(p *changesPage) {
+	counts := map[string]int64{}
+	total := int64(0)
+	for _, r := range p.records {
+		if p.mayHideController(r) {
+			counts[r.controller]++
+			total++
+		}
+	}
+	for _, r := range p.records {
+		switch {
+		case p.hidesStatus(r):
+			p.HiddenStatusChanges++
+		case total > maxControllerRows && p.mayHideController(r):
+			p.HiddenControllerChanges++
+		default:
+			p.Changes = append(p.Changes, c.rowOf(p.Head, r.Record))
+		}
+	}
+	for name, n := range counts {
+		p.Controllers = append(p.Controllers, controller{name, n})
+	}
+	slices.SortFunc(p.Controllers, func(a, b controller) int {
+		return cmp.Or(cmp.Compare(b.Changes, a.Changes), cmp.Compare(a.Name, b.Name))
+	})
+	p.Controllers = p.Controllers[:min(len(p.Controllers), maxNamedControllers)]
 }
 
 // continueAt makes the next page of older changes start at nextRev. The caller passes the newest revision on the

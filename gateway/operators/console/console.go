@@ -4,12 +4,10 @@ import (
 	"cmp"
 	"context"
 	"embed"
-	"encoding/json"
 	"errors"
 	"html/template"
 	"log/slog"
 	"net/http"
-	"strconv"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -113,17 +111,14 @@ func New(cfg Config) (http.Handler, error) {
 			turns = cfg.SearchTurns
 		}
 		var handler http.Handler
-		switch {
-		case r.fill != nil:
+		if r.fill != nil {
 			t, err := c.parse(r.page)
 			if err != nil {
 				return nil, err
 			}
 			c.pages[r.page] = t
 			handler = inTurn(turns, c.page(r))
-		case r.data != nil:
-			handler = inTurn(turns, c.jsonHandler(r))
-		default:
+		} else {
 			handler = http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) { http.ServeFileFS(w, req, files, "pages/"+r.path) })
 		}
 		path := Path + r.path
@@ -146,11 +141,10 @@ func (c *console) parse(page string) (*template.Template, error) {
 		ParseFS(files, "pages/layout.html", "pages/"+page+".html")
 }
 
-// routeSpec describes one route below Path. A route serves an HTML page, data for the browser script, or a static file.
+// routeSpec describes one route below Path. A route serves an HTML page or a static file.
 type routeSpec struct {
 	path, page string
 	fill       func(*console, *http.Request) (title string, data any, err error)
-	data       func(*console, *http.Request) (any, error)
 	// showsNoKeys is set if the route works on a mirror without a complete copy.
 	showsNoKeys bool
 	// isLight is set if the route decodes no values, and reads no history.
@@ -170,8 +164,8 @@ var routes = []routeSpec{
 	{path: "diff", page: "diff", fill: (*console).diff},
 	{path: "changed", page: "changed", fill: (*console).changesBetween},
 	{path: "live", page: "live", fill: (*console).live},
-	{path: "live/changes", data: (*console).changes, isLight: true},
-	{path: "state", data: (*console).state, showsNoKeys: true, isLight: true},
+	{path: "live/changes", page: "live", fill: (*console).changes, isLight: true},
+	{path: "state", page: "state", fill: (*console).bannerOnly, showsNoKeys: true, isLight: true},
 	{path: "console.css"},
 	{path: "console.js"},
 	{path: "icon.svg"},
@@ -239,7 +233,10 @@ func (c *console) guard(next http.Handler) http.Handler {
 			return
 		}
 		if err != nil {
-			h.Set("WWW-Authenticate", `Basic realm="Pebbledash", charset="UTF-8"`)
+			// A browser would open its login dialog at each of the script's requests, and the script would get no answer.
+			if r.Header.Get("X-Requested-With") == "" {
+				h.Set("WWW-Authenticate", `Basic realm="Pebbledash", charset="UTF-8"`)
+			}
 			http.Error(w, "the console requires client credentials: "+failureOf(err).Text, http.StatusUnauthorized)
 			return
 		}
@@ -286,6 +283,9 @@ func (c *console) banner() []finding {
 	return []finding{{cmp.Or(string(f.Level), "good"), f.Summary, f.Advice}}
 }
 
+// bannerOnly builds a page without content. The script takes the banner of an open page from it.
+func (*console) bannerOnly(*http.Request) (string, any, error) { return "State", nil, nil }
+
 // whileComplete calls read. If the route shows keys, it fails if the member lacks a part of them before or after that.
 func (c *console) whileComplete(spec routeSpec, read func() error) error {
 	if spec.showsNoKeys || c.CheckComplete == nil {
@@ -330,27 +330,6 @@ func (c *console) page(spec routeSpec) func(*answer, *http.Request) {
 		} else if err != nil {
 			c.Logger.Error("cannot render a page of the console", "page", name, "error", err)
 			w.fail("cannot render the page", http.StatusInternalServerError)
-		}
-	}
-}
-
-// jsonHandler returns a handler that sends the route's data as JSON.
-func (c *console) jsonHandler(spec routeSpec) func(*answer, *http.Request) {
-	return func(w *answer, r *http.Request) {
-		var data any
-		err := c.whileComplete(spec, func() (err error) {
-			data, err = spec.data(c.forRequest(w, r), r)
-			return err
-		})
-		if err != nil {
-			http.Error(w, failureOf(err).Text, codeOf(err))
-			return
-		}
-		w.Header().Set("Content-Type", "application/json")
-		// The browser script uses this header to show or hide the warning that the page's data may be stale.
-		w.Header().Set("Pebbledash-Stale", strconv.FormatBool(c.Source.IsCutOff()))
-		if err := json.NewEncoder(w).Encode(data); err != nil {
-			w.fail(err.Error(), http.StatusInternalServerError)
 		}
 	}
 }

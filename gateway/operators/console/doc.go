@@ -5,18 +5,18 @@
 //
 // # Files
 //
-//	console.go        Config, routes, authentication, and the handlers that render HTML and JSON
+//	console.go        Config, routes, authentication, and the handler that renders a page
 //	answer.go         the turn in which each answer is built, and its way to the reader
 //	errors.go         errors, their HTTP statuses, and their texts on the error page and in forms
 //	read.go           reads of keys, with permission checks
 //	operators_api.go  lists from the operators' API
-//	scope.go          the selection of keys on the History and Live pages
+//	scope.go          the selection of keys on the History and Live pages, and the prefixes that a user may read
 //	moment.go         moments and time zones in URL parameters, and the time of a revision
 //	gaps.go           gaps in the history of a mirror or a migration
 //	format.go         times, numbers, keys and values as text
 //	command.go        suggested commands, quoted for a shell
 //
-//	overview.go       the overview page and its live state: raft groups and metrics
+//	overview.go       the overview page: raft groups and metrics
 //	metrics.go        the few metrics that the overview gathers
 //	members.go        the overview's table of members, checkup findings, and last backup
 //	usage.go          the page of space usage by resource
@@ -26,12 +26,18 @@
 //	proxy.go          the local proxy of "pebbledash console"
 //	find.go           the page of search results
 //	changed.go        the History page: changes between two moments
+//	actions.go        the History page's rows for deleted namespaces and definitions
 //	versions.go       the page of one key's versions; the History page uses the same rows
 //	diff.go           the page that compares two versions
 //	live.go           the Live page: changes as they happen
 //
 // The templates, the style sheet and the browser script are in pages/. gateway/objects formats objects as text for
 // diff.go, and gateway/historyclient parses moments.
+//
+// # Open pages
+//
+// Only the templates render. The script updates an open page by loading it again and copying the differences, and it takes
+// the new rows of the Live page from the same template. So a figure in a template needs no code in the script.
 //
 // # Access
 //

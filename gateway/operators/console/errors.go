@@ -106,7 +106,7 @@ type problem struct {
 
 // capture stores err in p and returns nil, if the user can correct the error. It returns any other error unchanged.
 func (p *problem) capture(err error) error {
-	if code := codeOf(err); code == http.StatusBadRequest || code == http.StatusNotFound {
+	if code := codeOf(err); code == http.StatusBadRequest || code == http.StatusForbidden || code == http.StatusNotFound {
 		p.Problem = failureOf(err).Text
 		p.code = code
 		return nil

@@ -90,3 +90,16 @@ func TestFailedLogin(t *testing.T) {
 		require.Contains(t, w.Body.String(), failureOf(cause).Text)
 	}
 }
+
+// A browser holds a script's request for its login dialog, so the script would see a member that does not answer.
+func TestScriptIsNotAskedForPassword(t *testing.T) {
+	c := new(console)
+	c.Verify = func(*http.Request) error { return nil }
+	c.Caller = func(*http.Request) (gateway.Caller, error) { return gateway.Caller{}, rpctypes.ErrGRPCAuthFailed }
+	r := httptest.NewRequest(http.MethodGet, Path, http.NoBody)
+	r.Header.Set("X-Requested-With", "fetch")
+	w := httptest.NewRecorder()
+	c.guard(nil).ServeHTTP(w, r)
+	require.Equal(t, http.StatusUnauthorized, w.Code)
+	require.Empty(t, w.Header().Get("WWW-Authenticate"))
+}

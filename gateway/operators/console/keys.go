@@ -37,6 +37,8 @@ type entry struct {
 }
 
 type keysPage struct {
+	problem
+	Readable    []link
 	Prefix      string
 	Breadcrumbs []entry // the enclosing folders
 	Entries     []entry
@@ -56,13 +58,20 @@ func prefixEnd(prefix string) []byte { return []byte(clientv3.GetPrefixRangeEnd(
 
 func (c *console) keys(r *http.Request) (string, any, error) {
 	q := r.URL.Query()
-	p := keysPage{Prefix: q.Get("prefix"), After: q.Get("after")}
+	p := &keysPage{Prefix: q.Get("prefix"), After: q.Get("after"), Readable: readableLinks(r, "keys", "prefix")}
 	if !q.Has("prefix") {
-		p.Prefix = c.prefix.Root()
+		p.Prefix = c.firstPrefix(r, c.prefix.Root())
 	}
-	var err error
+	err := c.fillKeys(r, p)
+	if err != nil {
+		err = p.capture(err)
+	}
+	return "Keys", p, err
+}
+
+func (c *console) fillKeys(r *http.Request, p *keysPage) (err error) {
 	if p.Moment, err = c.parsePageMoment(r, "keys", field{"prefix", p.Prefix}); err != nil {
-		return "", nil, err
+		return err
 	}
 	p.Breadcrumbs = foldersOf(p.Prefix)
 	at, end := scope{Prefix: p.Prefix}.keys()
@@ -76,14 +85,14 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 		err = c.listAt(r, &p.Moment, &l)
 	}
 	if err != nil {
-		return "", nil, err
+		return err
 	}
 	p.Entries = l.all
 	p.NextAfter = l.nextAfter
 	for i := range p.Entries {
 		e := &p.Entries[i]
 		if err := c.fillTimes(r.Context(), e); err != nil {
-			return "", nil, err
+			return err
 		}
 		p.HasKeys = p.HasKeys || !e.IsFolder
 		p.Total.Count += e.Count
@@ -93,7 +102,7 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 	if at := search.ObjectRefOf(c.prefix, []byte(p.Prefix)); at.Path != nil {
 		p.Filters = search.Query{Kinds: search.ResourceName(c.prefix, string(at.Path)), Namespace: string(at.Namespace)}
 	}
-	return "Keys", p, nil
+	return nil
 }
 
 // maxFolders is the maximum number of links to enclosing folders. Each link repeats the prefix, so without a limit the

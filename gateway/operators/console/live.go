@@ -11,7 +11,6 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
-	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -37,18 +36,20 @@ type livePage struct {
 	// ShowHeartbeats is set if the page also shows Kubernetes Leases and Events.
 	ShowHeartbeats bool
 	// Denied is set if the caller has no permission to read the selected keys.
-	Denied bool
+	Denied   bool
+	Readable []link
 }
 
 // live builds the page of the latest changes, newest first. The browser script then adds new changes as they happen.
 func (c *console) live(r *http.Request) (string, any, error) {
 	q := r.URL.Query()
 	p := &livePage{Filter: cmp.Or(strings.TrimSpace(q.Get("of")), q.Get("prefix")), Scope: scope{Prefix: q.Get("prefix")}, ShowHeartbeats: q.Get("all") == "yes"}
+	p.Readable = readableLinks(r, "live", "of")
 	var err error
-	if q.Get("of") != "" {
+	if p.Filter == "" {
+		p.Scope, p.Filter = c.defaultScope(r)
+	} else if q.Get("of") != "" {
 		p.Scope, err = c.scopeOf(r, p.Filter)
-	} else if p.Filter == "" && c.Planes.Count() > 1 {
-		p.Scope.Prefix = c.prefix.Root()
 	}
 	if err == nil {
 		p.changes, err = c.changesSince(r, p.Scope, 0)
@@ -64,34 +65,37 @@ func (c *console) live(r *http.Request) (string, any, error) {
 }
 
 type change struct {
-	Revision int64  `json:"revision"`
-	Kind     string `json:"kind"`
-	Key      string `json:"key"`
-	Bytes    int64  `json:"bytes"`
+	Revision int64
+	Kind     string
+	Key      string
+	Bytes    int64
 	// Millis is the approximate time of the change in Unix milliseconds, or 0 if unknown.
-	Millis int64 `json:"millis"`
+	Millis int64
 }
 
 type changes struct {
-	Changes []change `json:"changes"`
+	Changes []change
 	// Next is the revision at which the next request should start.
-	Next int64 `json:"next"`
+	Next int64
 	// Missed is set if the requested revisions are compacted.
-	Missed bool `json:"missed,omitempty"`
+	Missed bool
 	// Truncated is set if the response reached its limit in the middle of a revision. The rest of that revision is
 	// skipped.
-	Truncated bool `json:"cut,omitempty"`
+	Truncated bool
 	// OlderFrom and OlderTo are the range of older revisions whose changes did not fit on the newly opened page. Both
 	// are 0 if there is no such range.
-	OlderFrom, OlderTo int64 `json:"-"`
+	OlderFrom, OlderTo int64
 }
 
-// changes returns the changes of the selected keys, starting at the revision in the URL's "from" parameter. For from=0
-// it returns the latest changes.
-func (c *console) changes(r *http.Request) (any, error) {
+// changes builds the Live page for the browser script, which takes its rows. It has the changes that start at the revision
+// in the URL's "from" parameter, or the latest changes for from=0.
+func (c *console) changes(r *http.Request) (title string, data any, err error) {
 	q := r.URL.Query()
 	from, _ := strconv.ParseInt(q.Get("from"), 10, 64)
-	return c.changesSince(r, scope{Prefix: q.Get("prefix"), Namespace: q.Get("namespace"), Name: q.Get("name")}, from)
+	p := &livePage{Scope: scope{Prefix: q.Get("prefix"), Namespace: q.Get("namespace"), Name: q.Get("name")}, ShowHeartbeats: q.Get("all") == "yes"}
+	p.changes, err = c.changesSince(r, p.Scope, from)
+	slices.Reverse(p.Changes)
+	return "Live", p, err
 }
 
 func (c *console) changesSince(r *http.Request, selection scope, from int64) (answer changes, err error) {
@@ -101,12 +105,12 @@ func (c *console) changesSince(r *http.Request, selection scope, from int64) (an
 		return answer, err
 	}
 	// Hide Kubernetes Leases and Events by default. In a large cluster they would bury all other changes.
-	s.hidesHeartbeats = r.URL.Query().Get("all") != "yes" && !historyclient.IsHeartbeat(c.prefix.Root(), selection.Prefix)
+	s.hidesHeartbeats = r.URL.Query().Get("all") != "yes" && !c.isHeartbeat(selection.Prefix)
 	closed := c.Source.Closed()
 	since := readableSince(r.Context(), s.start, s.end)
 	s.from = from
 	s.to = closed
-	answer = changes{Changes: []change{}, Next: closed + 1}
+	answer = changes{Next: closed + 1}
 	switch {
 	case from > closed:
 		return answer, nil
@@ -169,7 +173,7 @@ type changeRange struct {
 func (c *console) changesIn(ctx context.Context, s *changeRange, out *changes) error {
 	keyBytes := 0
 	err := c.eachChange(ctx, s.start, s.end, s.from, s.to, func(e *mvccpb.Event) error {
-		if !s.scope.has(c.prefix, e.Kv.Key) || (s.hidesHeartbeats && historyclient.IsHeartbeat(c.prefix.Root(), string(e.Kv.Key))) {
+		if !s.scope.has(c.prefix, e.Kv.Key) || (s.hidesHeartbeats && c.isHeartbeat(string(e.Kv.Key))) {
 			return nil
 		}
 		if n := len(out.Changes); n == maxChanges || keyBytes > maxKeyBytes {

@@ -24,7 +24,7 @@ func TestOverviewReadsOnlyItsMetrics(t *testing.T) {
 	watches.Set(3)
 	var s state
 	require.NoError(t, c.measure(&s))
-	require.InDelta(t, 3, s.Watches, 0)
+	require.EqualValues(t, 3, s.Watches)
 	seats := 0.0
 	for _, l := range s.Levels {
 		seats += l.Seats

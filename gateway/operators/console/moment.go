@@ -87,12 +87,15 @@ func (c *console) parsePageMoment(r *http.Request, action string, query field) (
 	text := strings.TrimSpace(r.URL.Query().Get("at"))
 	m, err := c.momentOf(text)
 	t := pageMoment{At: text, Action: Path + action, Query: query, moment: m}
+	if err != nil {
+		return t, err // The form shows the text again.
+	}
 	if m == (member.Moment{}) {
 		t.At = ""
 	} else if m.Revision == 0 {
 		t.Millis = m.Time.UnixMilli()
 	}
-	return t, err
+	return t, nil
 }
 
 // isNow reports whether the page shows the present.

@@ -14,6 +14,7 @@ import (
 )
 
 type objectPage struct {
+	problem
 	Key, Folder               string
 	Create, Mod, Version      int64
 	Lease                     string
@@ -34,20 +35,28 @@ type objectPage struct {
 
 func (c *console) object(r *http.Request) (string, any, error) {
 	key := r.URL.Query().Get("key")
-	p := objectPage{Key: key, Folder: folderOf(key)}
-	var err error
+	p := &objectPage{Key: key, Folder: folderOf(key)}
+	err := c.fillObject(r, p)
+	if err != nil && !p.Moment.isNow() { // Another moment may help, so keep the form.
+		err = p.capture(err)
+	}
+	return c.shortKey(key), p, err
+}
+
+func (c *console) fillObject(r *http.Request, p *objectPage) (err error) {
+	key := p.Key
 	if p.Moment, err = c.parsePageMoment(r, "object", field{"key", key}); err != nil {
-		return "", nil, err
+		return err
 	}
 	var value []byte
 	var lease int64
 	if p.Moment.isNow() {
 		kv, err := c.get(r.Context(), []byte(key))
 		if err != nil {
-			return "", nil, err
+			return err
 		}
 		if kv == nil {
-			return "", nil, notFound{errNotFound, key}
+			return notFound{errNotFound, key}
 		}
 		value = kv.Value
 		lease = kv.Lease
@@ -57,10 +66,10 @@ func (c *console) object(r *http.Request) (string, any, error) {
 	} else {
 		v, err := c.versionAt(r, []byte(key), &p.Moment)
 		if err != nil {
-			return "", nil, err
+			return err
 		}
 		if v == nil {
-			return "", nil, notFoundAt(p.Moment.Head, key)
+			return notFoundAt(p.Moment.Head, key)
 		}
 		value = v.Value
 		lease = v.Lease
@@ -71,11 +80,11 @@ func (c *console) object(r *http.Request) (string, any, error) {
 	}
 	if p.ModifiedMillis == 0 {
 		if p.ModifiedMillis, err = c.revisionTime(r.Context(), p.Mod); err != nil {
-			return "", nil, err
+			return err
 		}
 	}
 	if p.CreatedMillis, err = c.revisionTime(r.Context(), p.Create); err != nil {
-		return "", nil, err
+		return err
 	}
 	p.Bytes = int64(len(value))
 	if lease != 0 {
@@ -87,7 +96,7 @@ func (c *console) object(r *http.Request) (string, any, error) {
 		_, at := revisionsAround(p.Moment.Head, p.Mod)
 		p.RestoreCommand = c.restoreCommand(key, at, value)
 	}
-	return c.shortKey(key), p, nil
+	return nil
 }
 
 func folderOf(key string) string { return key[:strings.LastIndexByte(key, '/')+1] }

@@ -32,42 +32,13 @@ type overview struct {
 // Percent returns the percentage of the quota that is in use.
 func (o overview) Percent() share { return percent(o.State.Bytes, o.Quota) }
 
-// liveCell is a table cell that the page's JavaScript keeps up to date.
-type liveCell struct {
-	cell
-	// Path locates the cell's value in the JSON that the script polls.
-	Path string
-}
-
 // Cell returns one cell of the table of members, selected by member ID and column name.
-func (o overview) Cell(id, column string) liveCell {
-	return liveCell{o.State.Members[id][column], "members." + id + "." + column}
-}
+func (o overview) Cell(id, column string) cell { return o.State.Members[id][column] }
 
 func (c *console) overview(r *http.Request) (string, any, error) {
 	o := overview{Quota: max(0, c.QuotaBytes), Compacted: c.Source.Compacted()}
 	err := c.loadOverview(r, &o)
 	return "Overview", o, err
-}
-
-func (c *console) state(r *http.Request) (any, error) {
-	var o overview
-	err := c.loadOverview(r, &o)
-	if err != nil {
-		return nil, err
-	}
-	if o.State.HealthHTML, err = c.renderFindings(o.State.Health); err != nil {
-		return nil, err
-	}
-	o.State.BannerHTML, err = c.renderFindings(c.banner())
-	return o.State, err
-}
-
-// renderFindings returns the same HTML that a page has for the findings.
-func (c *console) renderFindings(all []finding) (string, error) {
-	var html strings.Builder
-	err := c.pages["overview"].ExecuteTemplate(&html, "findings", all)
-	return html.String(), err
 }
 
 // loadOverview fills o with the current state of the cluster.
@@ -91,9 +62,7 @@ func (c *console) loadOverview(r *http.Request, o *overview) error {
 		if g.Status.Leader != "" {
 			leader = cell{Text: memberName(o.Members, g.Status.Leader)}
 		}
-		o.State.Groups[g.Name] = groupState{
-			Leader: leader, Entries: g.Status.CommitIndex, Behind: max(0, g.Status.CommitIndex-g.Status.AppliedIndex), Bytes: g.Status.Bytes,
-		}
+		o.State.Groups[g.Name] = groupState{Leader: leader, Behind: max(0, g.Status.CommitIndex-g.Status.AppliedIndex)}
 	}
 	cluster := c.Checkup(r.Context())
 	o.State.Rehearsal = lastRehearsal(cluster, c.Clock.Now())
@@ -118,7 +87,6 @@ func (c *console) loadPlane(r *http.Request, o *overview) error {
 			continue
 		}
 		o.Plane = &p
-		o.State.PlaneBytes = p.Bytes
 		o.State.PlaneQuota = "no quota"
 		if p.QuotaBytes == 0 {
 			break
@@ -133,46 +101,40 @@ func (c *console) loadPlane(r *http.Request, o *overview) error {
 	return err
 }
 
-// state holds the live data of the overview page. The browser fetches it periodically.
+// state holds the figures of the overview page.
 type state struct {
-	Health []finding `json:"health"`
-	// HealthHTML and BannerHTML replace those parts of an open page.
-	HealthHTML string                `json:"healthHTML"`
-	BannerHTML string                `json:"bannerHTML"`
-	Revision   int64                 `json:"revision"`
-	Groups     map[string]groupState `json:"groups"`
-	Bytes      int64                 `json:"bytes"`
-	// PlaneBytes and PlaneQuota describe overview.Plane.
-	PlaneBytes int64  `json:"planeBytes,omitempty"`
-	PlaneQuota string `json:"planeQuota,omitempty"`
+	Health   []finding
+	Revision int64
+	Groups   map[string]groupState
+	Bytes    int64
+	// PlaneQuota describes overview.Plane.
+	PlaneQuota string
 	// Syncs counts the syncs of the log, and SyncSeconds is their total duration.
-	Syncs       uint64  `json:"syncs"`
-	SyncSeconds float64 `json:"syncSeconds"`
-	Waiting     float64 `json:"waiting"` // number of waiting requests
-	Watches     float64 `json:"watches"`
+	Syncs       uint64
+	SyncSeconds float64
+	Waiting     int64 // number of waiting requests
+	Watches     int64
 	// Members holds the cells of the HTML table of members, indexed by member ID and then by column.
-	Members   map[string]map[string]cell `json:"members"`
-	Backup    string                     `json:"backup"`
-	Rehearsal string                     `json:"rehearsal"`
+	Members   map[string]map[string]cell
+	Backup    string
+	Rehearsal string
 	// Levels holds the priority levels of requests, indexed by name.
-	Levels map[string]*level `json:"levels"`
+	Levels map[string]*level
 }
 
 // groupState is the state of a raft group.
 type groupState struct {
-	Leader  cell  `json:"leader"`
-	Entries int64 `json:"entries"` // number of committed entries
-	Behind  int64 `json:"behind"`  // entries that this member has not applied yet
-	Bytes   int64 `json:"bytes"`
+	Leader cell
+	Behind int64 // entries that this member has not applied yet
 }
 
 // level describes the current load of one priority level in admission control.
 type level struct {
-	Seats   float64 `json:"seats"` // the level's concurrency limit; see package admission
-	Used    float64 `json:"used"`
-	Waiting float64 `json:"waiting"`
+	Seats   float64 // the level's concurrency limit; see package admission
+	Used    float64
+	Waiting float64
 	// TopResource is the name of the resource with the most waiting requests. It is empty if no request is waiting.
-	TopResource string `json:"who"`
+	TopResource string
 	topWaiting  float64
 }
 
@@ -198,7 +160,7 @@ func (c *console) measure(s *state) error {
 				s.Syncs = m.GetHistogram().GetSampleCount()
 				s.SyncSeconds = m.GetHistogram().GetSampleSum()
 			case watchesMetric:
-				s.Watches += value(m)
+				s.Watches += int64(value(m))
 			case seatsMetric:
 				s.level(m).Seats = value(m)
 			case usedMetric:
@@ -206,7 +168,7 @@ func (c *console) measure(s *state) error {
 			case waitingMetric:
 				l := s.level(m)
 				waiting := value(m)
-				s.Waiting += waiting
+				s.Waiting += int64(waiting)
 				l.Waiting += waiting
 				if waiting > l.topWaiting {
 					l.topWaiting = waiting

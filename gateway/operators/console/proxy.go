@@ -61,6 +61,7 @@ func (p *Proxy) moveBelowRoot(resp *http.Response) error {
 	if to := resp.Header.Get("Location"); strings.HasPrefix(to, Path) {
 		resp.Header.Set("Location", p.root+to)
 	}
+	resp.Header.Del("WWW-Authenticate") // The proxy passes on no password of the browser.
 	cookies := resp.Cookies()
 	resp.Header.Del("Set-Cookie")
 	for _, c := range cookies { //nolint:gosec // The member has chosen the attributes.

@@ -4,11 +4,14 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/url"
+	"slices"
 	"strings"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/gateway/objects/search"
@@ -38,6 +41,82 @@ func (s scope) has(prefix route.Prefix, key []byte) bool {
 		return false
 	}
 	return s.Namespace == "" || at.InNamespace(s.Namespace)
+}
+
+// isHeartbeat reports whether the changes of a key are Kubernetes' routine: Leases, Events, and kube-apiserver's record of its
+// last compaction.
+func (c *console) isHeartbeat(key string) bool {
+	return key == "compact_rev_key" || (strings.HasPrefix(key, c.prefix.Root()) && historyclient.IsHeartbeat(c.prefix.Root(), key))
+}
+
+// wholePrefix returns the prefix of all keys that the pages cover: those of the chosen control plane, or of the store.
+func (c *console) wholePrefix() string {
+	if c.isShared {
+		return c.prefix.Root()
+	}
+	return ""
+}
+
+func mayReadPrefix(r *http.Request, prefix string) bool {
+	return callerOf(r).MayRead(scope{Prefix: prefix}.keys())
+}
+
+// readablePrefixes returns the sorted prefixes that the user's roles name and let it read. It omits those inside another.
+func readablePrefixes(r *http.Request) (all []string) {
+	var starts []string
+	for _, p := range callerOf(r).Permissions() {
+		starts = append(starts, string(p.Key))
+	}
+	slices.Sort(starts)
+	for _, start := range starts {
+		if (len(all) == 0 || !strings.HasPrefix(start, all[len(all)-1])) && mayReadPrefix(r, start) {
+			all = append(all, start)
+		}
+	}
+	return all
+}
+
+// firstPrefix returns the prefix with which a page opens. That is the preferred one if the user may read it, and otherwise one
+// of the user's own, if possible in the chosen control plane.
+func (c *console) firstPrefix(r *http.Request, preferred string) string {
+	if mayReadPrefix(r, preferred) {
+		return preferred
+	}
+	if mayReadPrefix(r, c.prefix.Root()) {
+		return c.prefix.Root()
+	}
+	own := readablePrefixes(r)
+	if len(own) == 0 {
+		return preferred
+	}
+	return own[max(0, slices.IndexFunc(own, func(p string) bool { return strings.HasPrefix(p, c.prefix.Root()) }))]
+}
+
+// defaultScope returns the scope of a page whose user has selected nothing, and the text for the form. The text is empty if
+// the scope includes the control plane.
+func (c *console) defaultScope(r *http.Request) (s scope, filter string) {
+	s.Prefix = c.firstPrefix(r, c.wholePrefix())
+	if !strings.HasPrefix(c.prefix.Root(), s.Prefix) {
+		filter = s.Prefix
+	}
+	return s, filter
+}
+
+type link struct{ Name, URL string }
+
+// maxReadableLinks limits the prefixes that a page offers.
+const maxReadableLinks = 50
+
+// readableLinks returns links to a page for the prefixes that the user may read, or nil if the user may read all keys.
+func readableLinks(r *http.Request, page, parameter string) (all []link) {
+	if mayReadPrefix(r, "") {
+		return nil
+	}
+	own := readablePrefixes(r)
+	for _, prefix := range own[:min(len(own), maxReadableLinks)] {
+		all = append(all, link{prefix, Path + page + "?" + url.Values{parameter: {prefix}}.Encode()})
+	}
+	return all
 }
 
 // request returns a request for the versions in a scope.
@@ -72,11 +151,10 @@ func (c *console) hasVersions(r *http.Request, s scope, since member.Moment) (bo
 //	deployments/shop/web   one deployment
 //
 // A deleted namespace or resource can still be selected while the history has any of its keys.
+//
+// REQUIRES: filter is not empty.
 func (c *console) scopeOf(r *http.Request, filter string) (scope, error) {
-	if filter == "" && c.isShared {
-		filter = c.prefix.Root()
-	}
-	if filter == "" || strings.HasPrefix(filter, "/") {
+	if strings.HasPrefix(filter, "/") {
 		return scope{Prefix: filter}, nil
 	}
 	resource, rest, hasSlash := strings.Cut(filter, "/")
@@ -109,6 +187,8 @@ func (c *console) scopeOf(r *http.Request, filter string) (scope, error) {
 		return scope{Prefix: filter}, nil
 	}
 	switch {
+	case slices.Contains(readablePrefixes(r), filter):
+		return scope{Prefix: filter}, nil
 	case denied != nil:
 		return scope{}, denied
 	case hasSlash:

@@ -10,9 +10,9 @@ import (
 // A template finds a misspelled field only if it runs that branch. This test checks all branches against the types.
 func TestTemplatesMatchTheirData(t *testing.T) {
 	dataOf := map[string]any{
-		"overview": overview{}, "store": storePage{}, "find": &findPage{}, "keys": keysPage{}, "object": objectPage{},
+		"overview": overview{}, "store": storePage{}, "find": &findPage{}, "keys": &keysPage{}, "object": &objectPage{},
 		"versions": versionsPage{}, "diff": diffPage{}, "changed": &changesPage{}, "live": &livePage{}, "error": failure{},
-		"planes": planesPage{},
+		"planes": planesPage{}, "state": struct{}{},
 	}
 	for _, r := range routes {
 		if r.page != "" {

@@ -35,8 +35,10 @@ type resourceRow struct {
 type storePage struct {
 	// Counting is set while the keys in the store are still being counted.
 	Counting bool
-	// Whole names what the page adds up: the store, or a control plane.
+	// Whole names what the page adds up: the store, a control plane, or the user's part of one.
 	Whole string
+	// IsPart is set if the page may lack resources, because the user has no permission to read them.
+	IsPart bool
 	// Resource is the name of the resource that the page shows, or "" if the page shows all resources.
 	Resource  string
 	Columns   []column
@@ -145,6 +147,10 @@ func (c *console) storeUsage(r *http.Request) (title string, data any, err error
 	p := storePage{Resource: q.Get("of"), Whole: "the store"}
 	if c.isShared {
 		p.Whole = string(c.prefix)
+	}
+	if !mayReadPrefix(r, c.wholePrefix()) {
+		p.Whole = "your part of " + p.Whole
+		p.IsPart = true
 	}
 	title = "What fills " + p.Whole
 	if p.Resource != "" {

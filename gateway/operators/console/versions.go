@@ -34,8 +34,10 @@ type versionRow struct {
 	ShortKey string
 	// X is the position on the timeline, from 0 to 1000.
 	X int64
-	// Deleted and UndoCommand are set if the row stands for a historyclient.Action.
+	// Deleted and UndoCommand are set if the row stands for a historyclient.Action. NumUnlisted counts the objects that
+	// Deleted lacks.
 	Deleted     []versionRow
+	NumUnlisted int64
 	UndoCommand string
 }
 

@@ -63,7 +63,8 @@ func TestConsoleWithoutHistory(t *testing.T) {
 	}
 	// The live page skips the compacted changes, and continues with those that remain.
 	answer := page(http.StatusOK, "live/changes?from=%d", first)
-	require.Contains(t, answer, fmt.Sprintf(`"next":%d,"missed":true`, compacted+1))
+	require.Contains(t, answer, fmt.Sprintf(`data-next="%d"`, compacted+1))
+	require.Contains(t, answer, "compacted before they could be shown")
 }
 
 func TestConsoleWithoutHistoryOfSecrets(t *testing.T) {

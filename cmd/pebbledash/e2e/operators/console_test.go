@@ -83,7 +83,7 @@ func TestConsole(t *testing.T) {
 	require.Equal(t, http.StatusNotFound, code)
 	code, body := httpGet(t, http.DefaultClient, base+"live/changes?prefix=/registry/secrets/&from=0", nil)
 	require.Equal(t, http.StatusOK, code)
-	require.Contains(t, body, `"kind":"created","key":"/registry/secrets/one/s"`)
+	require.Contains(t, body, `created</td><td><a href="/console/object?key=%2fregistry%2fsecrets%2fone%2fs">`)
 }
 
 // The list of changes is the same after a compaction, although the member then reads it from the history.
@@ -141,11 +141,11 @@ func TestConsoleRights(t *testing.T) {
 	table := map[string]rights{
 		"":             everybody,
 		"store":        {may: []string{"", "?of=configmaps", "?by=keys"}},
-		"keys":         {[]string{"?prefix=/registry/configmaps/", "?prefix=/registry/configmaps/" + atGrant}, []string{"", "?prefix=/registry/secrets/", "?at=1s", "?prefix="}},
+		"keys":         {[]string{"", "?prefix=/registry/configmaps/", "?prefix=/registry/configmaps/" + atGrant}, []string{"?prefix=/registry/", "?prefix=/registry/secrets/", "?prefix=/registry/&at=1s", "?prefix="}},
 		"object":       {[]string{mine, mine + atGrant}, []string{secret, secret + "&at=2", secret + "&reveal=yes"}},
 		"versions":     {[]string{mine}, []string{secret, "?key="}},
 		"diff":         {[]string{mine}, []string{secret, secret + "&reveal=yes"}},
-		"changed":      {[]string{"?of=/registry/configmaps/", "?of=cm/a", "?of=cm/one/a"}, []string{"", "?of=one", "?of=secrets/s", "?of=/registry/secrets/", "?of=/"}},
+		"changed":      {[]string{"", "?of=/registry/configmaps/", "?of=cm/a", "?of=cm/one/a"}, []string{"?of=/registry/", "?of=one", "?of=secrets/s", "?of=/registry/secrets/", "?of=/"}},
 		"live":         {may: []string{"", "?of=secrets/s", "?of=one"}},
 		"find":         {may: []string{"", "?q=one", "?kind=secrets", "?q=name:s"}},
 		"live/changes": {[]string{"?prefix=/registry/configmaps/"}, []string{"", "?prefix=/registry/secrets/"}},

@@ -75,38 +75,30 @@ func TestOverviewOfAllMembers(t *testing.T) {
 	require.NotContains(t, await("m3: The member is down"), "All is well")
 }
 
-// The console must show a warning while its member has no quorum. Responses to the browser's background requests must
-// carry the warning in the Pebbledash-Stale header.
+// The console must show a warning while its member has no quorum. So must the pages that the browser script loads.
 func TestConsoleOfCutOffMember(t *testing.T) {
 	members, consoleURL, await := startThree(t, func(*server.Config) {})
 	const (
 		shown  = `id="stale" class="bad" role="alert">`
 		hidden = `id="stale" class="bad" role="alert" hidden>`
 	)
-	staleHeader := func(route string) string {
-		resp, err := http.Get(consoleURL + route)
-		require.NoError(t, err)
-		require.NoError(t, resp.Body.Close())
-		require.Equal(t, http.StatusOK, resp.StatusCode, route)
-		return resp.Header.Get("Pebbledash-Stale")
-	}
 	await(hidden)
 
 	require.NoError(t, members[1].Kill())
 	require.NoError(t, members[2].Kill())
 	await("No leader is known")
 	for _, route := range console.Routes() {
-		switch {
-		case route == "state" || route == "live/changes":
-			require.Equal(t, "true", staleHeader(route), route)
-		case filepath.Ext(route) == "":
+		if filepath.Ext(route) == "" {
 			_, page := httpGet(t, http.DefaultClient, consoleURL+route, nil)
 			require.Contains(t, page, shown, route)
 		}
 	}
 
 	require.NoError(t, members[1].Restart(t.Context()))
-	require.Eventually(t, func() bool { return staleHeader("live/changes") == "false" }, testTimeout, 50*time.Millisecond)
+	require.Eventually(t, func() bool {
+		_, page := httpGet(t, http.DefaultClient, consoleURL+"live/changes", nil)
+		return strings.Contains(page, hidden)
+	}, testTimeout, 50*time.Millisecond)
 }
 
 // Without a quorum a cached login still works, but it must not help to guess the password.

@@ -117,7 +117,7 @@ var methods = map[string]string{
 var operatorPages = []string{
 	"/", "/version", "/livez?verbose", "/readyz?verbose", "/healthz?verbose", "/readyz/shutdown", "/statusz",
 	"/apis", "/apis/pebbledash.github.io", "/apis/pebbledash.github.io/v1alpha1", "/openapi/v2", "/openapi/v3",
-	"/console/", "/console/store", "/console/keys", "/console/find", "/console/live", "/console/live/changes", "/console/state",
+	"/console/", "/console/store", "/console/keys", "/console/find", "/console/live",
 	"/console/console.css", "/console/console.js", "/console/icon.svg",
 }
 

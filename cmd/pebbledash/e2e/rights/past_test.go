@@ -81,7 +81,7 @@ func TestRightDoesNotReachBack(t *testing.T) {
 		{console.Path + "changed?from=1", "gone", says},
 		{console.Path + "changed?from=1&of=" + prefix + "configmaps/shop/", "gone", says},
 		{console.Path + "live?prefix=" + prefix, "gone", "stays"},
-		{console.Path + "live/changes?from=2&prefix=" + prefix, "gone", `"missed":true`},
+		{console.Path + "live/changes?from=2&prefix=" + prefix, "gone", "compacted before they could be shown"},
 	}
 
 	for _, user := range []string{"root", "everything", "former"} {

@@ -1,130 +1,137 @@
 "use strict";
 
-// The overview polls the state and plots its rates.
+// The member renders all that a page shows. To update an open page, the script loads it again and copies the differences.
+// It adds only what the member cannot know: local times, rates between two loads, and why a load has failed.
+const home = "/console/";
 const interval = 2000;
 const points = 60;
 
 const number = (n) => Math.round(n).toLocaleString("en").replaceAll(",", "\u202f");
-const size = (n) => {
-  if (n < 10) return n + " B";
-  const e = Math.floor(Math.log2(n) / 10);
-  const value = Math.round((n / 2 ** (10 * e)) * 10) / 10;
-  return value.toFixed(value < 10 ? 1 : 0) + " " + ["B", "KiB", "MiB", "GiB", "TiB", "PiB"][e];
-};
-const at = (state, path) => path.split(".").reduce((o, name) => (o ? o[name] : undefined), state);
-
 const two = (n) => String(n).padStart(2, "0");
 const day = (t) => [t.getFullYear(), two(t.getMonth() + 1), two(t.getDate())].join("-");
 const clock = (t) => [t.getHours(), t.getMinutes(), t.getSeconds()].map(two).join(":");
-
-// poll fetches data, and updates the warning that the member is cut off.
-const poll = async (url, options) => {
-  const answer = await fetch(url, options);
-  if (!answer.ok) throw new Error(await answer.text());
-  document.getElementById("stale").hidden = answer.headers.get("Pebbledash-Stale") !== "true";
-  return answer;
+const element = (tag, properties, ...children) => {
+  const e = Object.assign(document.createElement(tag), properties);
+  e.append(...children);
+  return e;
 };
 
-const series = {};
-const remember = (name, value) => {
-  const values = (series[name] ||= []);
-  values.push(value);
-  if (values.length > points) values.shift();
-  return values;
-};
-// The newest value is at the right, so that plots line up.
-const plot = (svg, values) => {
-  const most = Math.max(...values, 1e-9);
-  const line = values.map((v, i) => (i ? "L" : "M") + (points - values.length + i) + " " + (30 - (28 * v) / most).toFixed(1)).join("");
-  svg.setAttribute("viewBox", "0 0 " + (points - 1) + " 32");
-  svg.setAttribute("preserveAspectRatio", "none");
-  const path = svg.firstChild || svg.appendChild(document.createElementNS("http://www.w3.org/2000/svg", "path"));
-  path.setAttribute("d", line);
+// localize shows times in the browser's time zone.
+const localize = (page) => {
+  for (const e of page.querySelectorAll("time")) {
+    const t = new Date(e.dateTime);
+    e.title = e.textContent;
+    e.textContent = day(t) + " " + clock(t);
+  }
+  // Only a page from DOMParser has elements in there.
+  for (const e of page.querySelectorAll("noscript")) e.remove();
+  return page;
 };
 
-// tell shows findings that the member has rendered. It replaces only what has changed, because screen readers announce
-// every replacement, and the reader may have selected some text.
-const tell = (element, html) => {
-  if (!element) return;
-  const fresh = Object.assign(document.createElement("div"), { innerHTML: html });
-  const patch = (old, now) => {
-    if (old.innerHTML === now.innerHTML) return;
-    if (old.children.length !== now.children.length || !old.matches("div, p")) return old.replaceChildren(...now.childNodes);
-    [...now.children].forEach((child, i) => {
-      if (old.children[i].className !== child.className) old.children[i].className = child.className;
-      patch(old.children[i], child);
-    });
-  };
-  patch(element, fresh);
+const isMirror = () => document.querySelector("#banner p") !== null;
+// "pebbledash console" puts a secret path before the pages.
+const isProxied = home.lastIndexOf("/", home.length - 2) > 0;
+
+// load returns { page }, or else { what, why } of the failure. isFinal means that another try is pointless.
+const load = async (path) => {
+  const server = isMirror() ? "This mirror" : "This member";
+  const silent = server + " does not answer.";
+  const advice = isMirror() ? "Look at its log." : "Look at another member's console.";
+  let answer, text;
+  try {
+    // A relative URL would inherit a password from the page's URL, which fetch refuses.
+    answer = await fetch(location.origin + path, { headers: { "X-Requested-With": "fetch" }, signal: AbortSignal.timeout(3 * interval) });
+    text = await answer.text();
+  } catch (err) {
+    if (isProxied && err instanceof TypeError) return { what: '"pebbledash console" has ended.', why: "Run it again, and open its link." };
+    return { what: silent, why: advice };
+  }
+  const page = answer.headers.get("Content-Type")?.startsWith("text/html") && new DOMParser().parseFromString(text, "text/html");
+  if (answer.ok && page && page.getElementById("banner")) return { page: localize(page) };
+  const reason = (page ? page.querySelector(".said")?.textContent : text.trim()) || "HTTP status " + answer.status;
+  const why = reason[0].toUpperCase() + reason.slice(1).replace(/\.?$/, ".");
+  switch (answer.status) {
+    case 401:
+      return {
+        what: server + " does not accept your login.",
+        why: why + (isProxied ? ' Run "pebbledash console" with valid credentials.' : " Load the page again to log in."),
+        isFinal: true, // Each try would count as a guess of the password.
+      };
+    case 502:
+      return { what: silent, why: why + " " + advice };
+    default:
+      return { what: server + " cannot update the page.", why };
+  }
 };
 
-const banner = document.getElementById("banner");
-const health = document.getElementById("health");
+// patch makes a node equal to a fresh one. It keeps what has not changed, because screen readers announce every replacement,
+// and the reader may have selected some text or focused a link.
+const patch = (old, fresh) => {
+  if (old.isEqualNode(fresh)) return;
+  if (old.nodeName !== fresh.nodeName) return old.replaceWith(fresh);
+  if (old.nodeType !== Node.ELEMENT_NODE) return void (old.nodeValue = fresh.nodeValue);
+  for (const name of old.getAttributeNames()) if (!fresh.hasAttribute(name)) old.removeAttribute(name);
+  for (const { name, value } of fresh.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
+  const children = [...fresh.childNodes];
+  while (old.childNodes.length > children.length) old.lastChild.remove();
+  children.forEach((child, i) => (i < old.childNodes.length ? patch(old.childNodes[i], child) : old.append(child)));
+};
+const patchPart = (id, page) => patch(document.getElementById(id), page.getElementById(id));
 
-// follow keeps the banner and the findings true. It passes each state to show, or nothing if the member has not sent one.
-const follow = (show) => {
+// repeat calls look while the page is visible. look returns the time until the next call, or nothing to end.
+const repeat = (look, ms) =>
+  setTimeout(async () => {
+    const next = document.hidden ? ms : await look();
+    if (next) repeat(look, next);
+  }, ms);
+
+// follow loads a page again and again, and passes it to show. A failure takes the place of the banner or the findings.
+const follow = (path, show) => {
   let seen = new Date();
-  const look = async () => {
-    let state;
-    try {
-      state = await (await poll("/console/state", { signal: AbortSignal.timeout(3 * interval) })).json();
-    } catch {
-      const [what, advice] = banner
-        ? ["This mirror does not answer.", "It last did at " + clock(seen) + ". Look at its log."]
-        : ["This member does not answer.", "This page is from " + clock(seen) + ". Look at another member's console."];
-      if (banner) tell(health, "");
-      tell(banner || health, `<p class="bad"><strong>${what}</strong> <span>${advice}</span></p>`);
-      return show();
+  repeat(async () => {
+    const { page, what, why, isFinal } = await load(path);
+    if (page) {
+      seen = new Date();
+      show(page);
+      return interval;
     }
-    seen = new Date();
-    tell(banner, state.bannerHTML);
-    tell(health, state.healthHTML);
-    show(state);
-  };
-  const again = () => {
-    const next = () => setTimeout(again, interval);
-    document.hidden ? next() : look().then(next, next);
-  };
-  again();
+    series.clear();
+    const health = document.getElementById("health");
+    const place = isMirror() || !health ? document.getElementById("banner") : health;
+    if (place !== health) health?.replaceChildren();
+    const fresh = place.cloneNode();
+    const when = "The last update was at " + day(seen) + " " + clock(seen) + ". ";
+    fresh.append(element("p", { className: "bad" }, element("strong", {}, what), " ", element("span", {}, when + why)));
+    patch(place, fresh);
+    return !isFinal && interval;
+  }, interval);
 };
 
-const overview = () => {
-  let before, when;
-  follow((state) => {
-    if (!state) {
-      before = undefined;
-      return;
-    }
-    const now = performance.now();
-    for (const e of document.querySelectorAll("[data-number]")) e.textContent = number(at(state, e.dataset.number) || 0);
-    for (const e of document.querySelectorAll("[data-text]")) e.textContent = at(state, e.dataset.text) || "";
-    for (const e of document.querySelectorAll("[data-cell]")) {
-      const cell = at(state, e.dataset.cell) || { text: "–", level: "" };
-      [e.textContent, e.className] = [cell.text, cell.level];
-    }
-    for (const e of document.querySelectorAll("[data-size]")) e.textContent = size(at(state, e.dataset.size) || 0);
-    if (before) {
-      const seconds = (now - when) / 1000;
-      const rate = (path) => Math.max(0, ((at(state, path) || 0) - (at(before, path) || 0)) / seconds);
-      for (const e of document.querySelectorAll("[data-rate]")) e.textContent = number(rate(e.dataset.rate));
-      const syncs = state.syncs - before.syncs;
-      const latency = syncs > 0 ? (1000 * (state.syncSeconds - before.syncSeconds)) / syncs : 0;
-      for (const e of document.querySelectorAll("[data-latency]")) e.textContent = syncs > 0 ? latency.toFixed(1) + " ms" : "none now";
-      for (const svg of document.querySelectorAll("[data-plot]")) {
-        const name = svg.dataset.plot;
-        plot(svg, remember(name, name === "latency" ? latency : rate(name)));
-      }
-      for (const e of document.querySelectorAll("[data-most]")) {
-        const most = Math.max(...series[e.dataset.most]);
-        e.textContent = "at most " + (e.dataset.most === "latency" ? most.toFixed(1) + " ms" : number(most));
-      }
-    }
-    before = state;
-    when = now;
-  });
+// addRates fills in the plots of a page. An element with data-plot has a total, whose increase is shown per second. If it
+// also has a count, the total is a duration, and the plot shows its mean.
+const series = new Map();
+const addRates = (page) => {
+  for (const e of page.querySelectorAll("[data-plot]")) {
+    const isMean = "count" in e.dataset;
+    const before = series.get(e.dataset.plot);
+    const now = { total: Number(e.dataset.total), count: isMean ? Number(e.dataset.count) : performance.now(), values: [] };
+    series.set(e.dataset.plot, now);
+    if (!before) continue;
+    const count = now.count - before.count;
+    const rate = count > 0 ? Math.max(0, (1000 * (now.total - before.total)) / count) : 0;
+    const values = (now.values = [...before.values, rate].slice(-points));
+    const most = Math.max(...values, 1e-9);
+    const format = isMean ? (ms) => ms.toFixed(1) + " ms" : number;
+    e.querySelector("[data-rate]").textContent = count > 0 ? format(rate) : "none now";
+    e.querySelector("[data-most]")?.replaceChildren("at most " + format(most));
+    // The newest value is at the right, so that plots line up.
+    const line = values.map((v, i) => (i ? "L" : "M") + (points - values.length + i) + " " + (30 - (28 * v) / most).toFixed(1));
+    e.querySelector("path").setAttribute("d", line.join(""));
+  }
+  return page;
 };
 
-// The live page polls for the changes since its last request.
+// The live page loads the changes since its last request, and puts their rows on top.
 const maxRows = 500;
 
 const live = (table) => {
@@ -132,65 +139,59 @@ const live = (table) => {
   const note = document.getElementById("note");
   const pause = document.getElementById("pause");
   let from = table.dataset.next;
-  let paused = false;
+  let isPaused = false;
+  let normalNote = note.textContent;
   pause.addEventListener("click", () => {
-    paused = !paused;
-    pause.setAttribute("aria-pressed", paused);
+    isPaused = !isPaused;
+    pause.setAttribute("aria-pressed", isPaused);
   });
   const say = (text) => {
     if (note.textContent !== text) note.textContent = text;
   };
-  const link = (page, key) => {
-    const a = document.createElement("a");
-    a.textContent = key;
-    a.href = "/console/" + page + "?" + new URLSearchParams({ key });
-    return a;
-  };
-  const row = (kind, cells) => {
-    const tr = body.insertRow(0);
-    for (const cell of cells) tr.insertCell().append(cell);
-    tr.cells[1].className = kind;
-    tr.cells[3].className = tr.cells[4].className = "n more";
-    while (body.rows.length > maxRows) body.deleteRow(-1);
-  };
-  const look = async () => {
+  repeat(async () => {
+    if (isPaused) return 1000;
     const { prefix, namespace, name, all = "" } = table.dataset;
-    const answer = await poll("/console/live/changes?" + new URLSearchParams({ prefix, namespace, name, all, from }));
-    const { changes, next, missed, cut } = await answer.json();
-    if (paused) return false; // Pause was pressed during the request.
-    if (missed) row("", ["", "", "Some changes were compacted before they could be shown.", "", ""]);
-    if (body.rows.length + changes.length) say("");
-    for (const c of changes) {
-      const time = c.millis ? day(new Date(c.millis)) + " " + clock(new Date(c.millis)) : "time unknown";
-      const isGone = c.kind === "deleted";
-      row(c.kind, [time, c.kind, link(isGone ? "versions" : "object", c.key), isGone ? "" : number(c.bytes), number(c.revision)]);
+    const { page, what, why, isFinal } = await load(home + "live/changes?" + new URLSearchParams({ prefix, namespace, name, all, from }));
+    if (!page) {
+      say("Updates have stopped. " + what + " " + why);
+      return !isFinal && 1000;
     }
-    if (cut) row("", ["", "", "Some changes of this revision are not shown.", "", ""]);
-    from = next;
-    return changes.length > 0;
-  };
-  const again = () => {
-    const next = (more) => setTimeout(again, more === true ? 100 : 1000);
-    const failed = (err) => {
-      say("Updates have stopped: " + (err instanceof TypeError ? "this member does not answer." : err.message));
-      next();
-    };
-    paused || document.hidden ? next() : look().then(next, failed);
-  };
-  again();
+    if (isPaused) return 1000; // Pause was pressed during the request.
+    const fresh = page.getElementById("changes");
+    const rows = [...fresh.tBodies[0].rows];
+    from = fresh.dataset.next;
+    body.prepend(...rows);
+    while (body.rows.length > maxRows) body.deleteRow(-1);
+    if (rows.length) normalNote = "";
+    say(normalNote);
+    patchPart("stale", page);
+    return rows.length ? 100 : 1000;
+  }, 100);
 };
 
+localize(document);
 const changes = document.getElementById("changes");
 if (changes) live(changes);
-if (health) overview();
-else if (banner) follow(() => {});
-
-// Times are shown in the browser's time zone, and forms send that zone.
-for (const e of document.querySelectorAll("time")) {
-  const t = new Date(e.dateTime);
-  e.title = e.textContent;
-  e.textContent = day(t) + " " + clock(t);
+if (document.querySelector("[data-follow]")) {
+  addRates(document);
+  follow(location.pathname + location.search, (page) => patch(document.body, addRates(page).body));
+} else if (isMirror()) {
+  follow(home + "state", (page) => patchPart("banner", page));
 }
+
+// A page that is not ready polls until the member has something else to say, and then reloads.
+if (document.querySelector("[data-again]")) {
+  repeat(async () => {
+    const { page, what, why, isFinal } = await load(location.pathname + location.search);
+    if (page && !page.querySelector("[data-again]")) return location.reload();
+    const status = document.querySelector("[data-again]");
+    if (page) patch(status, page.querySelector("[data-again]"));
+    else status.textContent = what + " " + why;
+    return !isFinal && 1000;
+  }, 200);
+}
+
+// Forms send the browser's time zone.
 for (const e of document.querySelectorAll("[name=zone]")) {
   e.value = new Date().getTimezoneOffset();
   // Another day may have another offset, because of daylight saving time. So the browser converts dates.
@@ -212,16 +213,3 @@ for (const button of document.querySelectorAll("[data-copy]")) {
     setTimeout(() => (button.textContent = "Copy"), 2000);
   });
 }
-
-// A page that is not ready polls until it is, and then reloads.
-const waiting = (ms) =>
-  setTimeout(async () => {
-    try {
-      const page = await (await fetch(location.href)).text();
-      if (!page.includes("data-again>")) return location.reload();
-    } catch {
-      // The next try may succeed.
-    }
-    waiting(1000);
-  }, ms);
-if (document.querySelector("[data-again]")) waiting(200);
