@@ -21,6 +21,8 @@ import (
 	"github.com/chromedp/cdproto/runtime"
 	"github.com/chromedp/chromedp"
 	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 var pictures = flag.String("pictures", "", "take pictures of all pages into this folder")
@@ -152,6 +154,52 @@ func (b *browser) back(seen string) {
 func (b *browser) waitForText(text string) {
 	b.t.Helper()
 	b.do(chromedp.WaitVisible(`//main//*[not(ancestor::*[local-name()="svg"])][text()[contains(normalize-space(.), ` + quoted(text) + `)]]`))
+}
+
+// text returns the visible text of the page's content.
+func (b *browser) text() string {
+	b.t.Helper()
+	return get(b, chromedp.Evaluate[string](`document.querySelector("main").innerText`))
+}
+
+// waitFor waits until a JavaScript expression is true.
+func (b *browser) waitFor(expression string) {
+	b.t.Helper()
+	ctx, cancel := context.WithTimeout(b.ctx, testTimeout)
+	defer cancel()
+	for !get(b, chromedp.Evaluate[bool]("Boolean("+expression+")")) {
+		if clock.Sleep(ctx, clock.Real{}, 100*time.Millisecond) != nil {
+			b.t.Fatalf("%s is false; the page shows:\n%s", expression, b.text())
+		}
+	}
+}
+
+func (b *browser) waitForAbsence(texts ...string) {
+	b.t.Helper()
+	for _, text := range texts {
+		b.waitFor(fmt.Sprintf(`!document.querySelector("main").textContent.includes(%q)`, text))
+	}
+}
+
+// waitForCell waits until a cell in the table of members matches a selector, and contains a text.
+func (b *browser) waitForCell(member, column, selector, text string) {
+	b.t.Helper()
+	b.waitFor(fmt.Sprintf(`[...document.querySelectorAll("[aria-labelledby=members] tbody tr")].some((row) =>
+		row.cells[0].firstChild.textContent === %q && row.querySelector(%q)?.textContent.includes(%q))`, member, "[data-cell="+column+"] "+selector, text))
+}
+
+// waitForUpdates waits until the open overview has been updated n more times.
+func (b *browser) waitForUpdates(n int) {
+	b.t.Helper()
+	const points = `document.querySelector("[data-plot=revision] path").getAttribute("d")?.split("L").length ?? 0`
+	b.waitFor(fmt.Sprintf("(%s) >= %d", points, min(get(b, chromedp.Evaluate[int](points))+n, 60)))
+}
+
+// visit loads a page of the console, and waits for a text.
+func (b *browser) visit(page, seen string) {
+	b.t.Helper()
+	b.do(chromedp.Navigate(b.base + "/console/" + page))
+	b.waitForText(seen)
 }
 
 func (b *browser) requireAbsent(texts ...string) {

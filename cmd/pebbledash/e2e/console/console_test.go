@@ -94,7 +94,7 @@ func TestConsole(t *testing.T) {
 	b.click("shop/", "settings")
 	b.click("settings", "colour: green")
 	b.waitForText(scriptPayload)
-	b.click("Managed fields", "manager: bob")
+	b.click("Managed fields", "manager: kubectl-patch")
 	b.checkPage("object")
 	b.click("Its history", "data.colour: red → green")
 	b.checkPage("versions")
@@ -120,6 +120,8 @@ func TestConsole(t *testing.T) {
 
 	// List the changes in one namespace.
 	b.click("History", "secrets/shop/password")
+	b.requireAbsent("endpointslices/default/kubernetes") // kube-apiserver's own changes would bury the others.
+	b.click("Show them all", "secrets/shop/password")
 	b.waitForText("endpointslices/default/kubernetes")
 	b.fill("deployments/shop/web", "of", "shop")
 	b.do(chromedp.WaitReady(chromedp.CSS(`[name=of][value=shop]`)))

@@ -1,8 +1,6 @@
 package console
 
 import (
-	"bytes"
-	"encoding/base64"
 	"encoding/json"
 	"net/http"
 	"os"
@@ -48,9 +46,9 @@ func findKube(t *testing.T) string {
 }
 
 // startKube runs a kube-apiserver on a store until the test ends.
-func startKube(t *testing.T, binary, store string) *kube {
+func startKube(t *testing.T, binary, store string, flags ...string) *kube {
 	t.Helper()
-	api, err := controlplane.StartAPIServer(t.Context(), binary, t.TempDir(), "--etcd-servers="+store)
+	api, err := controlplane.StartAPIServer(t.Context(), binary, t.TempDir(), append(flags, "--etcd-servers="+store)...)
 	require.NoError(t, err)
 	t.Cleanup(func() {
 		require.NoError(t, api.Kill())
@@ -83,21 +81,11 @@ func (k *kube) do(t *testing.T, method, path, kind, body string) string {
 // create creates an object from JSON.
 func (k *kube) create(t *testing.T, path, object string) string {
 	t.Helper()
-	return k.do(t, http.MethodPost, path+"?fieldManager=alice", "application/json", object)
+	return k.do(t, http.MethodPost, path+"?fieldManager=kubectl-create", "application/json", object)
 }
 
 // change applies a JSON merge patch to an object.
 func (k *kube) change(t *testing.T, path, patch string) {
 	t.Helper()
-	k.do(t, http.MethodPatch, path+"?fieldManager=bob", "application/merge-patch+json", patch)
-}
-
-// put writes a key directly to the store.
-func put(t *testing.T, store, key, value string) {
-	t.Helper()
-	encode := func(s string) string { return base64.StdEncoding.EncodeToString([]byte(s)) }
-	a, err := http.Post(store+"/v3/kv/put", "application/json", bytes.NewBufferString(`{"key":"`+encode(key)+`","value":"`+encode(value)+`"}`))
-	require.NoError(t, err)
-	require.NoError(t, a.Body.Close())
-	require.Equal(t, http.StatusOK, a.StatusCode)
+	k.do(t, http.MethodPatch, path+"?fieldManager=kubectl-patch", "application/merge-patch+json", patch)
 }

@@ -1,9 +1,7 @@
 package console
 
 import (
-	"encoding/base64"
 	"fmt"
-	"net/http"
 	"os/exec"
 	"strings"
 	"testing"
@@ -31,18 +29,15 @@ func TestControlPlanes(t *testing.T) {
 	put(t, store, namespace, `{"kind":"Namespace","metadata":{"name":"shop"}}`)
 	put(t, store, settings, `{"kind":"ConfigMap","metadata":{"name":"settings"}}`)
 	put(t, store, namespace, `{"kind":"Namespace","metadata":{"name":"shop","deletionTimestamp":"2026-12-01T14:05:00Z"}}`)
-	for _, key := range []string{settings, namespace} {
-		body := `{"key":"` + base64.StdEncoding.EncodeToString([]byte(key)) + `"}`
-		resp, err := http.Post(store+"/v3/kv/deleterange", "application/json", strings.NewReader(body))
-		require.NoError(t, err)
-		require.NoError(t, resp.Body.Close())
-	}
+	remove(t, store, settings, namespace)
 
 	b := openProxy(t, chromium, "80% used for /team-a", urls[0])
 	b.checkPage("planes-overview")
 	b.click("Control plane /team-a", "Quota used")
 	b.checkPage("planes")
-	b.click("/team-b", "There are no keys")
+	put(t, store, "/team-b/configmaps/default/large", strings.Repeat("x", 50_000))
+	b.waitForText("50% of")
+	b.click("/team-b", "configmaps/")
 	b.do(chromedp.Navigate(b.base + "/console/changed?from=1"))
 	b.waitForText("deleted, with 1 object")
 	b.waitForText("pebbledash history apply -n shop --at=4 --etcd-prefix=/team-b")
@@ -80,28 +75,12 @@ func TestTenant(t *testing.T) {
 	store := server.Run(t, server.Config{Binary: server.PebbledashOnly(t).Path, Args: []string{
 		"--listen-operators-urls=" + urls[0], "--console", "--etcd-prefix=/*", "--control-plane-quota-bytes=1Mi", "--bcrypt-cost=4",
 	}}).Endpoint()
-	post := func(path, body string) {
-		resp, err := http.Post(store+"/v3/auth/"+path, "application/json", strings.NewReader(body))
-		require.NoError(t, err)
-		require.NoError(t, resp.Body.Close())
-		require.Equal(t, http.StatusOK, resp.StatusCode, path)
-	}
-	encode := func(s string) string { return base64.StdEncoding.EncodeToString([]byte(s)) }
-	for _, call := range [][2]string{
-		{"user/add", `{"name":"root","password":"p"}`},
-		{"user/grant", `{"user":"root","role":"root"}`},
-		{"user/add", `{"name":"team-a","password":"p"}`},
-		{"role/add", `{"name":"team-a"}`},
-		{"role/grant", `{"name":"team-a","perm":{"permType":"READWRITE","key":"` + encode("/team-a/") + `","range_end":"` + encode("/team-a0") + `"}}`},
-		{"user/grant", `{"user":"team-a","role":"team-a"}`},
-	} {
-		post(call[0], call[1])
-	}
+	addUsers(t, store, "team-a", "/team-a/")
 	// The objects follow the grant, because a right does not reach back.
 	for key, size := range map[string]int{"/team-a/configmaps/shop/catalog": 900_000, "/team-a/secrets/billing/db": 140_000, "/team-b/pods/neighbour/p": 5000} {
 		put(t, store, key, `{"kind":"Thing","metadata":{"name":"x"}}`+strings.Repeat(" ", size))
 	}
-	post("enable", `{}`)
+	post(t, store, "auth/enable", `{}`)
 
 	b := openProxy(t, chromium, "/team-a has used 99% of its quota", urls[0], "--user=team-a:p")
 	for i, page := range [][2]string{

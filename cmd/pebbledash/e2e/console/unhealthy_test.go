@@ -3,6 +3,7 @@
 package console
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -56,6 +57,8 @@ func TestUnhealthyCluster(t *testing.T) {
 
 	b := open(t, chromium, urls[3])
 	b.waitForText("m1: The certificate for clients expires in 23 hours.")
+	b.waitForText("--trusted-ca-file")
+	b.waitForCell("m1", "certificate", ".bad", "-")
 	// leave fills the small file system, leaving only the given number of bytes free. After each call, the page
 	// must show the new warning without a reload.
 	leave := func(name string, bytes int64) {
@@ -68,18 +71,24 @@ func TestUnhealthyCluster(t *testing.T) {
 	}
 	leave("first", 200<<20)
 	b.waitForText("m2: The disk is filling up")
+	b.waitForText("Enlarge the volume")
+	b.waitForCell("m2", "disk", ".warn", "MiB")
 	wait(t, "the log warns", func() bool { return strings.Contains(members[1].LogTail(), "is filling up") })
 	leave("second", 20<<20)
 	b.waitForText("m2: The disk is nearly full")
 	require.NoError(t, members[2].Kill())
 	b.waitForText("m3: The member is down")
 	b.waitForText("not connected")
-	b.do(chromedp.WaitVisible(chromedp.CSS(`[data-cell$=".disk"].bad`)))
+	b.do(chromedp.WaitVisible(chromedp.CSS(`[data-cell=disk] .bad`)))
 	b.requireAbsent("All is well")
 	b.checkPage("sick")
 
+	// The findings end with their causes.
+	require.NoError(t, errors.Join(os.Remove(filepath.Join(small, "first")), os.Remove(filepath.Join(small, "second"))))
+	b.waitForAbsence("m2: The disk is nearly full", "m2: The disk is filling up")
+
 	require.NoError(t, members[1].Kill())
 	b.waitForText("m1: No leader is known")
-	b.do(chromedp.WaitReady(chromedp.CSS(`[data-cell="groups.core.leader"].bad`)))
+	b.do(chromedp.WaitReady(chromedp.CSS(`[data-plot="groups.core"] [data-cell=leader] .bad`)))
 	b.checkPage("no-quorum")
 }
