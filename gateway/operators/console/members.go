@@ -15,9 +15,9 @@ import (
 // finding is one line at the top of the overview.
 type finding struct {
 	// Level is good, warn or bad.
-	Level   string `json:"level"`
-	Summary string `json:"what"`
-	Advice  string `json:"advice"`
+	Level   string
+	Summary string
+	Advice  string
 }
 
 // A part is a piece of advice text: either a command-line flag, or the words between flags. The text is split this way
@@ -57,10 +57,10 @@ func findings(c *checkup.Cluster, isAdmin bool) (all []finding) {
 
 const adminOnlyAdvice = checkup.AdminOnlyAdvice
 
-// cell is a table cell that the overview's script updates. Level is its CSS class.
+// cell is a cell of a table. Level is its CSS class.
 type cell struct {
-	Text  string        `json:"text"`
-	Level checkup.Level `json:"level"`
+	Text  string
+	Level checkup.Level
 }
 
 // conditions returns the cells of the members table, indexed by member and then by column.
