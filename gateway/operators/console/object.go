@@ -37,7 +37,7 @@ func (c *console) object(r *http.Request) (string, any, error) {
 	key := r.URL.Query().Get("key")
 	p := &objectPage{Key: key, Folder: folderOf(key)}
 	err := c.fillObject(r, p)
-	if err != nil && !p.Moment.isNow() { // Another moment may help, so keep the form.
+	if err != nil && !p.Moment.isNow() && callerOf(r).MayRead([]byte(key), nil) { // Another moment may help, so keep the form.
 		err = p.capture(err)
 	}
 	return c.shortKey(key), p, err
