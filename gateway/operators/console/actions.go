@@ -21,7 +21,7 @@ import (
 // maxCountedVersions limits the versions that one page reads to find its actions, and again to count their objects.
 const maxCountedVersions = 50_000
 
-// action is a [historyclient.Action] whose objects may not be counted yet.
+// action is a [historyclient.Action] whose objects are counted separately, by eachDeleted.
 type action struct {
 	*historyclient.Action
 	// endRev is the revision at which the deletion ended, or else the end of the period.
