@@ -137,7 +137,9 @@ func (h handler) serveReplace(ctx context.Context, payload []byte) ([]byte, erro
 		return nil, errors.New("member: received a malformed request for a replacement")
 	}
 	answer, err := h.replace(ctx, q)
-	if errors.Is(err, ErrMemberExists) || (q.Join && errors.Is(err, ErrRemoved) && h.m.env.Err() == nil) {
+	// ErrRemoved ends the caller, so it must not be that of a member on the way.
+	isRetired := errors.Is(err, ErrRemoved) && (h.m.roster.IsRemoved(q.NewID) || h.m.roster.IsRemoved(q.OldID))
+	if errors.Is(err, ErrMemberExists) || isRetired {
 		return nil, peerapi.ToRemote(err)
 	}
 	if err != nil {
