@@ -26,8 +26,8 @@ func revisionMoment(revision int64) *historypb.Moment {
 	return &historypb.Moment{At: &historypb.Moment_Revision{Revision: revision}}
 }
 
-// hasGap reports whether versions may be missing after the first version of a key that has been read. s may be nil.
-func (s *backupSource) hasGap(key string) bool { return s != nil && s.gaps[key] }
+// hasGap reports whether versions may be missing after the first version of a key that has been read.
+func (s *backupSource) hasGap(key string) bool { return s.gaps[key] }
 
 // versions is [historyReader.versionsOf] for the reader hr.
 func (s *backupSource) versions(hr *historyReader, t target, fn func(*historypb.Version) error) error {

@@ -177,7 +177,7 @@ func (hr *historyReader) changes(prefix route.Prefix, t target, fn func(*undo.Ch
 	var key string
 	flush := func() {
 		if c != nil {
-			c.HasGap = hr.backups.hasGap(key)
+			c.HasGap = hr.backups != nil && hr.backups.hasGap(key)
 			fn(c)
 		}
 	}

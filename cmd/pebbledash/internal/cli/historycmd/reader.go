@@ -24,12 +24,18 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
+// versionSource is what a [historyReader] needs of a [backupSource].
+type versionSource interface {
+	versions(hr *historyReader, t target, fn func(*historypb.Version) error) error
+	hasGap(key string) bool
+}
+
 // historyReader reads the history of a member, either directly or through kube-apiserver.
 type historyReader struct {
 	conn *grpc.ClientConn
 	kube *kubeHistory // nil if conn is set
 	// backups, if not nil, is read instead. conn and kube are nil then.
-	backups *backupSource
+	backups versionSource
 	// onHead, if not nil, is called with each head that a member sends on conn. Its error ends the read.
 	onHead func(*historypb.Head) error
 	// ctx is the context for all calls to the member.

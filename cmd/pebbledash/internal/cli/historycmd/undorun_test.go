@@ -11,6 +11,20 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 )
 
+// fixedVersions answers every read.
+type fixedVersions []*historypb.Version
+
+func (fixedVersions) hasGap(string) bool { return false }
+
+func (all fixedVersions) versions(_ *historyReader, _ target, fn func(*historypb.Version) error) error {
+	for _, v := range all {
+		if err := fn(v); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // A repeated command with a relative time may select a moment between the accident and the first undo.
 func TestRepeatedUndo(t *testing.T) {
 	version := func(revision int64, value, manager string) *historypb.Version {
@@ -29,10 +43,7 @@ func TestRepeatedUndo(t *testing.T) {
 		"no earlier undo":            {"10m", "kubectl", "kubectl", false},
 		"an undo before that moment": {"10m", byUndo, byUndo, false},
 	} {
-		hr := &historyReader{head: &historypb.Head{From: 2, To: 3}, local: func(_ target, fn func(*historypb.Version) error) error {
-			require.NoError(t, fn(version(2, "bad", tc.before)))
-			return fn(version(3, "good", tc.after))
-		}}
+		hr := &historyReader{head: &historypb.Head{From: 2, To: 3}, backups: fixedVersions{version(2, "bad", tc.before), version(3, "good", tc.after)}}
 		plan := undo.NewPlan(undo.Config{Selector: labels.Everything()})
 		require.NoError(t, hr.changes("/registry", namespaceTarget("/registry", "shop"), func(c *undo.Change) { plan.Add(c, undo.ByScope) }))
 		require.Equal(t, 1, plan.Count(undo.Update), name)
