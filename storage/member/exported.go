@@ -64,6 +64,9 @@ type RestoreConfig = bootstrap.RestoreConfig
 // RestoreResult is [bootstrap.RestoreResult].
 type RestoreResult = bootstrap.RestoreResult
 
+// Succession is [bootstrap.Succession].
+type Succession = bootstrap.Succession
+
 // BackupFiles is [bootstrap.BackupFiles].
 type BackupFiles = bootstrap.BackupFiles
 
@@ -143,6 +146,8 @@ var (
 	ErrNoPeers = startup.ErrNoPeers
 	// ErrRestart asks for a new process, which goes on with a repair or a conversion.
 	ErrRestart = bootstrap.ErrRestart
+	// ErrRepeated means that a directory already belongs to the restore that was asked for.
+	ErrRepeated = bootstrap.ErrRepeated
 )
 
 // The errors of backups, membership changes, writes and the history.
@@ -235,6 +240,15 @@ func MakePrivate(dir string) error { return datadir.MakePrivate(dir) }
 // Restore calls [bootstrap.Restore].
 func Restore(ctx context.Context, cfg RestoreConfig) (RestoreResult, error) {
 	return bootstrap.Restore(ctx, cfg)
+}
+
+// BeginSuccession calls [bootstrap.BeginSuccession] for the stopped member that cfg describes.
+func BeginSuccession(ctx context.Context, cfg Config, id string, isJoining bool, peers []string) (*Succession, error) {
+	place := cfg.dataDirConfig()
+	cfg.complete()
+	return bootstrap.BeginSuccession(ctx, bootstrap.SuccessionConfig{
+		Dir: place, Claim: *cfg.claim(), Client: cfg.client(), ID: id, IsJoining: isJoining, Peers: peers, Now: cfg.Clock.Now(),
+	})
 }
 
 // RegisterRepairStep calls [guard.RegisterRepairStep].

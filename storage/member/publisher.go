@@ -44,6 +44,7 @@ type publisher struct {
 // run stores this member's name and client URLs in the member list. The member becomes ready only afterwards, so
 // that clients find every ready member's URLs in the list.
 func (p *publisher) run(ctx context.Context) {
+	p.gate.AwaitNoRival(ctx)
 	for ctx.Err() == nil {
 		sequencerChanged := p.seq.Changed()
 		membersChanged := p.roster.Changed()

@@ -1,5 +1,6 @@
 // Package bootstrap brings a data directory into a state in which a member can open it. [Run] surveys the directory, asks
-// [startup.Next] for one step, carries it out, and begins again. [Restore] makes a directory from a backup.
+// [startup.Next] for one step, carries it out, and begins again. [Restore] makes a directory from a backup. A [Succession]
+// moves a stopped member to a cluster that is restored on one member.
 //
 // # Invariants
 //

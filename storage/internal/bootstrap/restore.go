@@ -52,6 +52,9 @@ type RestoreConfig struct {
 	// Version is the program's version. The new data directory records it.
 	Version string
 	Logger  *slog.Logger
+
+	// dropsAlarms leaves out the old cluster's alarms.
+	dropsAlarms bool
 }
 
 // RestoreResult describes the result of Restore.
@@ -62,6 +65,7 @@ type RestoreResult struct {
 	// Versions and Leases count the versions and leases that were restored from an etcd snapshot file.
 	Versions, Leases int64
 
+	hasDroppedAlarms bool
 	// source names the backup or the snapshot. It is recorded in the member's ORIGIN file.
 	source string
 }
@@ -137,11 +141,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ RestoreResult, err error
 		Name: cfg.Name, ClusterID: initial.ID, MemberID: self.ID,
 		Routes: cfg.Routes.String(), Voters: initial.Members,
 	}
-	restore := restoreState
-	if cfg.Files != nil && cfg.Files.Repository.IsEncrypted() && cfg.FS == engine.OSFS() {
-		restore = restoreUnnamed
-	}
-	res, err := restore(ctx, cfg, dir)
+	res, err := restoreUnnamed(ctx, cfg, dir)
 	if err != nil {
 		return RestoreResult{}, err
 	}
@@ -255,6 +255,9 @@ func ImportState(ctx context.Context, cfg RestoreConfig) (RestoreResult, error) 
 
 // restoreUnnamed is like restoreState, but a killed process leaves nothing of what it has decrypted.
 func restoreUnnamed(ctx context.Context, cfg RestoreConfig, dir *datadir.Dir) (RestoreResult, error) {
+	if cfg.Files == nil || !cfg.Files.Repository.IsEncrypted() || cfg.FS != engine.OSFS() {
+		return restoreState(ctx, cfg, dir)
+	}
 	unnamed := engine.NewUnnamedFS()
 	defer unnamed.Close()
 	cfg.FS = unnamed
@@ -306,8 +309,15 @@ func restoreState(ctx context.Context, cfg RestoreConfig, dir *datadir.Dir) (Res
 var errUnwritable = errors.New("cannot write to the data directory")
 
 func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *RestoreResult) error {
+	keep := func(table, row string) bool {
+		if cfg.dropsAlarms && table == alarm.Table && row != "" {
+			res.hasDroppedAlarms = true
+			return false
+		}
+		return KeepsRecord(table, row)
+	}
 	if f := cfg.Files; f != nil {
-		rs := backup.Restore{Repository: f.Repository, DB: db, Keep: KeepsRecord, Bump: cfg.BumpRevision, Progress: f.Progress}
+		rs := backup.Restore{Repository: f.Repository, DB: db, Keep: keep, Bump: cfg.BumpRevision, Progress: f.Progress}
 		err := rs.Run(ctx, f.Plan)
 		res.Revision = rs.Revision
 		res.Compacted = rs.Compacted
@@ -349,7 +359,7 @@ func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *Res
 	if err != nil {
 		return err
 	}
-	if err := restoreRecords(cfg.File, to); err != nil {
+	if err := restoreRecords(cfg.File, to, keep); err != nil {
 		return err
 	}
 	if err := restoreQuotas(cfg, to, newest); err != nil {
@@ -373,7 +383,7 @@ func KeepsRecord(table, row string) bool {
 
 // restoreRecords restores users, roles and alarms, as etcd does. An alarm stays raised until it is
 // disarmed, even if the member that raised it is gone.
-func restoreRecords(file *snapshot.File, to *mvcc.Restore) error {
+func restoreRecords(file *snapshot.File, to *mvcc.Restore, keep func(table, row string) bool) error {
 	tables, err := file.Tables()
 	if err != nil {
 		return err
@@ -391,7 +401,9 @@ func restoreRecords(file *snapshot.File, to *mvcc.Restore) error {
 		rows[auth.Table] = append(rows[auth.Table], mvcc.RecordWrite(w))
 	}
 	for _, row := range alarms {
-		rows[alarm.Table] = append(rows[alarm.Table], mvcc.RecordWrite{Key: row, Value: []byte{}})
+		if keep(alarm.Table, row) {
+			rows[alarm.Table] = append(rows[alarm.Table], mvcc.RecordWrite{Key: row, Value: []byte{}})
+		}
 	}
 	for table, writes := range rows {
 		if err := to.Records(table, writes); err != nil {

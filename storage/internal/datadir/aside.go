@@ -104,6 +104,23 @@ func (d *Dir) SetAside(name string, v *Verdict) (string, error) {
 	return d.Path(folder), nil
 }
 
+// TakeState durably moves the state of another directory into this one, whose own state was set aside.
+func (d *Dir) TakeState(from *Dir) error {
+	names, err := from.list(StateName)
+	if err != nil {
+		return err
+	}
+	if err = d.move(names, from.StateDir(), d.StateDir()); !errors.Is(err, syscall.EXDEV) {
+		return err
+	}
+	for _, name := range names {
+		if err := engine.CopyFile(d.fs, d.fs.PathJoin(from.StateDir(), name), d.fs.PathJoin(d.StateDir(), name)); err != nil {
+			return err
+		}
+	}
+	return engine.SyncDir(d.fs, d.StateDir())
+}
+
 // move durably moves the named files that exist, in their order.
 func (d *Dir) move(names []string, from, to string) error {
 	if len(names) == 0 {

@@ -28,7 +28,7 @@
 //	logcopy.go      a raft log that was copied to --wal-dir
 //	concerns.go     temporary volumes, and file systems without hard links
 //	checkedjson.go  the checksum of the files ORIGIN and REPAIR
-//	permissions.go  file modes
+//	permissions.go  file modes and owners
 //
 // # Invariants
 //

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 )
 
 // MakePrivate makes the member's files in dir accessible only to their owner. In earlier releases, the permissions
@@ -58,4 +59,39 @@ func (d *Dir) warnOfMode() {
 		d.logger.Warn("the data directory is accessible to other users; its mode should be 0700",
 			"dir", d.flagDir(), "mode", fmt.Sprintf("%#o", info.Mode().Perm()))
 	}
+}
+
+// OwnerOf takes the results of [os.Stat]. It returns root after an error.
+func OwnerOf(info fs.FileInfo, err error) (uid, gid int) {
+	if err == nil {
+		if stat, ok := info.Sys().(*syscall.Stat_t); ok {
+			return int(stat.Uid), int(stat.Gid)
+		}
+	}
+	return 0, 0
+}
+
+// ChownTree durably changes the owner of the selected files of root. It follows no link.
+func ChownTree(dir string, uid, gid int, isSelected func(name string) bool) error {
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		return err
+	}
+	err = fs.WalkDir(root.FS(), ".", func(name string, e fs.DirEntry, err error) error {
+		if err != nil || !isSelected(name) || e.Type()&^fs.ModeDir != 0 {
+			return err
+		}
+		if old, _ := OwnerOf(e.Info()); old != 0 {
+			return nil
+		}
+		file, err := root.Open(name)
+		if err != nil {
+			return err
+		}
+		return errors.Join(file.Chown(uid, gid), file.Sync(), file.Close())
+	})
+	if errors.Is(err, fs.ErrPermission) {
+		err = nil // This is a container without that capability. The server runs as root there too.
+	}
+	return errors.Join(err, root.Close())
 }

@@ -25,7 +25,7 @@ const (
 	RolledBack Harm = "rolled back"
 	// Diverged means that the others have lost what this member has. Only a person can choose between them.
 	Diverged Harm = "diverged"
-	// Salvaging means that "salvage --in-place" has begun to replace the files.
+	// Salvaging means that "salvage --in-place" or "restore" has begun to replace the files.
 	Salvaging Harm = "half salvaged"
 )
 
@@ -43,6 +43,10 @@ type Verdict struct {
 	HasStrayWrites bool `json:"stray_writes,omitempty"`
 	// MayBeNew is set with Emptied while nothing shows that the member has run before. See --join.
 	MayBeNew bool `json:"may_be_new,omitempty"`
+	// AwaitsRestore is set with MayBeNew by "restore --join". The member must join a restored cluster other than ClusterID. If
+	// RestoreID is set, the cluster's origin must have it.
+	AwaitsRestore bool   `json:"awaits_restore,omitempty"`
+	RestoreID     string `json:"restore_id,omitempty"`
 	// Files identifies the files that the verdict is about. ClusterID and Token, which is Claim.Token, identify their
 	// cluster. Each is zero if it is unknown.
 	Files     *Stamp `json:"files,omitempty"`
@@ -64,6 +68,11 @@ func (v Verdict) IsRepairable() bool { return v.Harm != Diverged && v.Harm != Sa
 
 // IsEmpty reports whether the directory is known to hold no writes at all.
 func (v Verdict) IsEmpty() bool { return v.Harm == Emptied && !v.HasStrayWrites }
+
+// Awaits reports whether the cluster is the one that a member with AwaitsRestore must join.
+func (v Verdict) Awaits(c identity.Cluster) bool {
+	return c.Origin.IsSuccessor() && c.ClusterID != v.ClusterID && (v.RestoreID == "" || v.RestoreID == c.Origin.RestoreID)
+}
 
 // AsError returns the verdict on a directory as an error.
 func (v Verdict) AsError(dir string) *DamageError { return &DamageError{Verdict: v, dir: dir} }

@@ -2,7 +2,8 @@
 //
 // The [Gate] keeps the member out of raft until its peers vouch for its log. The [FileCheck] reads all files in the
 // background, and notices a deleted raft log. The [RepairFile] records that the member needs a repair, and the [Recovery]
-// finishes one. "Damage and repair" in docs/protocol.md explains why this is safe.
+// finishes one. After a restore on one member, the gate also keeps the old and the new cluster apart (succession.go).
+// "Damage and repair" in docs/protocol.md explains why this is safe.
 //
 // # A rollback
 //

@@ -42,6 +42,8 @@ type Gate struct {
 	isSoleFounder bool
 	// hidesMounts is as in datadir.Facts.
 	hidesMounts bool
+	// hasServed is set if the member has served from this directory before this start.
+	hasServed bool
 	// opened describes the log at the start of this process.
 	opened positionRequest
 	// floor is Record.Floor: the member votes for no log that is behind it.
@@ -69,6 +71,10 @@ type Gate struct {
 	firstVouched time.Time
 	// hadData holds the initial members that know of an earlier store, with the time at which each first said so.
 	hadData map[uint64]time.Time
+	// storedPeers is the file PEERS at the start. oldPeers holds the peer URLs of the last earlier cluster that has summoned
+	// this member, and warnedOfOld is the time of the last line in the log about that.
+	storedPeers, oldPeers []string
+	warnedOfOld           time.Time
 }
 
 // NewGate returns a gate that is closed if the log needs the peers' word. mark is that of the log before this process wrote
@@ -77,7 +83,7 @@ type Gate struct {
 // REQUIRES: no peer is connected.
 func NewGate(env *node.Env, cfg Config, facts *datadir.Facts, mark raftlog.Mark, isForced bool) *Gate {
 	g := &Gate{
-		env: env, cfg: cfg, began: env.Clock.Now(), hidesMounts: facts.HidesMounts,
+		env: env, cfg: cfg, began: env.Clock.Now(), hidesMounts: facts.HidesMounts, hasServed: facts.Arrival != 0, storedPeers: facts.Peers.Value,
 		seen:     map[uint64]raftlog.Mark{},
 		vouchers: map[uint64]group.Ends{},
 		hadData:  map[uint64]time.Time{},

@@ -6,6 +6,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+	"github.com/pebbledash/pebbledash/storage/internal/startup"
 )
 
 // summon sends a summons to a peer that should have data. It logs what is wrong with that peer.
@@ -28,11 +29,18 @@ func (g *Gate) summon(ctx context.Context, c *contact) {
 		}
 		cancel()
 	}()
-	var status peerapi.RepairStatus
-	if g.cfg.Client.Call(ctx, info.PeerURLs, peerapi.MethodSummon, peerapi.Encode(s), &status) != nil {
+	var answer peerapi.SummonsAnswer
+	if g.cfg.Client.Call(ctx, info.PeerURLs, peerapi.MethodSummon, peerapi.Encode(s), &answer) != nil {
 		g.repairs.Delete(c.id)
 		return
 	}
+	// A member that is younger than the restore is no leftover of the old cluster.
+	isSucceeded := answer.RestoredAt > g.cfg.Logs.Mark().Born
+	if isSucceeded && !g.followsLeader() {
+		g.env.Fail(startup.SucceededError(info))
+		return
+	}
+	status := answer.RepairStatus
 	g.repairs.Store(c.id, status)
 	if g.env.Clock.Since(c.reminded) < reminderInterval {
 		return
@@ -40,6 +48,9 @@ func (g *Gate) summon(ctx context.Context, c *contact) {
 	switch log := g.env.Logger.With("member", identity.FormatID(c.id), "name", info.Name); {
 	case status.Step != peerapi.NoRepair:
 		log.Warn("another member has lost its data, and waits for its repair", "status", status.Summary)
+	case isSucceeded:
+		log.Error("another member serves a cluster that was restored in the place of this one",
+			"remedy", "stop the members of the unwanted cluster; see docs/operations/restore.md")
 	case g.HasOtherStore(c.id):
 		log.Error("ignoring another member, because it or this member has lost its data and begun a new store",
 			"lost_by_other", c.hasNewLog, "remedy", "stop the members that have the wrong data, and move their data directories away; "+
@@ -64,5 +75,5 @@ func (g *Gate) ServeSummons(payload []byte) ([]byte, error) {
 		return nil, err
 	}
 	g.judge(s)
-	return peerapi.Encode(peerapi.RepairStatus{}), nil
+	return peerapi.Encode(peerapi.SummonsAnswer{RestoredAt: g.notePredecessor(s)}), nil
 }

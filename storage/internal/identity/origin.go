@@ -17,6 +17,10 @@ type Origin struct {
 	Compacted int64 `json:"compacted,omitempty"`
 	// Source names the backup or snapshot. It is empty if an older release restored the member.
 	Source string `json:"source,omitempty"`
+	// RestoredAt is the time, in Unix nanoseconds, at which "pebbledash restore" has made the cluster's first member. It is 0
+	// for all other clusters. RestoreID is that command's --id.
+	RestoredAt int64  `json:"restored_at,omitempty"`
+	RestoreID  string `json:"restore_id,omitempty"`
 }
 
 // EmptyOrigin returns the [Origin] of a cluster that started without data.
@@ -26,6 +30,9 @@ func EmptyOrigin() Origin {
 
 // IsRestored reports whether the cluster is known to have begun with data.
 func (o Origin) IsRestored() bool { return o != Origin{} && o != EmptyOrigin() }
+
+// IsSuccessor reports whether the cluster was restored on one member, to take the place of an earlier cluster.
+func (o Origin) IsSuccessor() bool { return o.RestoredAt != 0 }
 
 func (o Origin) String() string {
 	state := fmt.Sprintf("revision %d, compacted at %d", o.Revision, o.Compacted)

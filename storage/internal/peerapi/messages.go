@@ -21,7 +21,7 @@ const MethodJoin byte = 6
 const (
 	// MethodLogPosition tells any member how far the caller's log is synced, and asks what that member remembers.
 	MethodLogPosition byte = iota + 32
-	// MethodSummon is an anonymous call that carries a [Summons], and returns a [RepairStatus].
+	// MethodSummon is an anonymous call that carries a [Summons], and returns a [SummonsAnswer].
 	MethodSummon
 	// MethodReplace carries a [ReplaceRequest]: anonymously to any member, and from there to the sequencer.
 	MethodReplace
@@ -122,6 +122,13 @@ type Summons struct {
 	HasLeader bool          `json:"has_leader"`
 	// Token is the sender's Claim.Token.
 	Token string `json:"token,omitempty"`
+}
+
+// A SummonsAnswer answers a Summons.
+type SummonsAnswer struct {
+	RepairStatus
+	// RestoredAt is that of the receiver's origin, if the receiver serves another cluster than the sender's.
+	RestoredAt int64 `json:"restored_at,omitempty"`
 }
 
 // A RepairStep says how far a repair is. The numbers are the values of a metric.

@@ -76,7 +76,7 @@ func (s *Situation) found(running identity.Cluster) Step {
 		routes = running.Routes
 	}
 	if running.ClusterID != 0 {
-		if err := cmp.Or(s.checkNotMeantToJoin(running), s.checkRoutesOfPeer(running, routes)); err != nil {
+		if err := cmp.Or(checkNoSuccessor(s.Claim, running), s.checkNotMeantToJoin(running), s.checkRoutesOfPeer(running, routes)); err != nil {
 			return refuse(err)
 		}
 	}

@@ -14,7 +14,7 @@ import (
 
 // AsksToJoin reports whether a member with the given verdict may ask for a place that it has never had.
 func (in *Intent) AsksToJoin(v *datadir.Verdict) bool {
-	return len(in.JoinURLs) > 0 && v.Harm == datadir.Emptied
+	return (len(in.JoinURLs) > 0 || v.AwaitsRestore) && v.Harm == datadir.Emptied
 }
 
 // join decides for an empty directory without a verdict.

@@ -43,6 +43,8 @@ func Judge(own Store, s peerapi.Summons) error {
 	left, isLeftOut := own.leftOutOf(s)
 	if isLeftOut {
 		former = left
+	} else if !former.HasRun() && own.IsUnconfirmed && own.Origin == identity.EmptyOrigin() {
+		return checkNoSuccessor(own.Claim, s.Cluster)
 	} else if !former.HasRun() || (s.To != 0 && s.To != former.ID) {
 		return nil
 	}

@@ -50,7 +50,7 @@ func Next(s Situation) Step {
 		s.Force = true
 	}
 	v := d.Verdict()
-	if v != nil && v.IsEmpty() && !d.IsReplacing() {
+	if v != nil && v.IsEmpty() && !d.IsReplacing() && !v.AwaitsRestore {
 		switch isOtherCluster := v.Token != "" && s.Token != "" && v.Token != s.Token; {
 		case isOtherCluster && !s.Join:
 			return Step{Action: Clear, Verdict: v}

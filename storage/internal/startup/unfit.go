@@ -28,6 +28,9 @@ func (s *Situation) unfit(v datadir.Verdict) Step {
 // repair may add to the verdict what the peers' answers show.
 func (s *Situation) repair(v *datadir.Verdict) Step {
 	d := &s.Dir
+	if step, ok := s.awaitRestore(v); ok {
+		return step
+	}
 	if err := s.checkOwner(v); err != nil {
 		return refuse(err)
 	}
