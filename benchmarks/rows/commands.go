@@ -49,6 +49,7 @@ func commands() (all []*Row) {
 	add(fixed, makeRepository, "backup list --repository=$KEPT/backups", "backup prune --repository=$KEPT/backups --keep=1")
 	add(grows, makeRepository, "backup verify --repository=$KEPT/backups", "backup rehearse --repository=$KEPT/backups",
 		"backup restore latest --repository=$KEPT/backups --data-dir=$NEW")
+	add(grows, makeSnapshot, "restore $KEPT/snapshot -- --data-dir=$NEW")
 	add(fixed, makeDirectory, "groups $KEPT/data")
 	add(grows, makeDirectory, "dump $KEPT/data", "verify $KEPT/data", "salvage $KEPT/data $NEW")
 	return all

@@ -217,6 +217,7 @@ such as ETCD_DATA_DIR for --data-dir. A flag overrides its variable.`,
 	cmd.AddCommand(inspectcmd.NewVerify(), inspectcmd.NewSalvage(ver), newCheck(environ), newRevert(), inspectcmd.NewDump(), historycmd.NewHistory(environ), inspectcmd.NewGroups(), historycmd.NewFind(environ), newConsole(environ))
 	cmd.AddCommand(newMirrorCommand(run, environ), statuscmd.New(environ))
 	cmd.AddCommand(newProxyStubCommands()...)
+	cmd.AddCommand(newRestore(environ, ver))
 	cmd.AddCommand(newCompletionCommand(), newManualCommand(sections), newVersionCommand())
 	acceptTypedForms(cmd.Commands())
 	cmd.Long += commandList(cmd)
@@ -257,7 +258,7 @@ func commandList(root *cobra.Command) string {
 	for _, group := range []struct{ title, names string }{
 		{"Run beside etcd", "mirror"},
 		{"Move from etcd, and back", "check migrate revert"},
-		{"Run a cluster", "backup members quota snapshot status"},
+		{"Run a cluster", "backup members quota restore snapshot status"},
 		{"Look at objects, and undo changes", "console find history"},
 		{"Read a stopped member", "dump groups salvage verify"},
 		{"About this program", "completion man version"},

@@ -25,6 +25,7 @@
 //	members_retire.go   "members retire"
 //	quota.go            the "quota" commands
 //	quota_list.go       finds quotas that are too small or lost, for these and other commands
+//	restore.go          "restore"
 //	revert.go           "revert"
 //	check.go            "check"
 //	console.go          "console"

@@ -86,6 +86,11 @@ func commandModes() map[string][]mode {
 		"quota set":       {{uses: connect.ClientFlagNames + "force"}},
 		"quota unset":     {{uses: connect.ClientFlagNames + "force"}},
 		"revert":          {{uses: "wal-dir dry-run"}},
+		"restore": {
+			{when: "join", uses: "id name peers join", refuses: restore + "on skip-hash-check"},
+			{when: "at", uses: restore + "id name peers on", refuses: "join skip-hash-check"},
+			{uses: "id name peers on skip-hash-check", refuses: restore + "join"},
+		},
 		"salvage": {
 			{when: "in-place", uses: "in-place wal-dir force-new-cluster"},
 			{uses: "in-place wal-dir", refuses: "force-new-cluster"},

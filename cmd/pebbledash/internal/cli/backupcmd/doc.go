@@ -10,6 +10,7 @@
 //	prune.go          "backup prune", and the --keep flags
 //	rehearse.go       "backup rehearse"
 //	restore.go        "backup restore"
+//	source.go         the snapshot or the moment of "pebbledash restore"
 //	verify.go         "backup verify"
 //	newfile.go        writes a file that appears only when it is complete
 //	restore_flags.go  the flags of both restore commands that describe the new member

@@ -76,35 +76,39 @@ the same moment. If there are none, it names the nearest moments that can be res
 		case f.line != "" && f.at == "" && args[0] != backup.Latest:
 			return subcommand.UsageError{Err: errors.New("--line needs --at")}
 		}
-		at, err := historyclient.ParseMoment(f.at, time.Now())
-		if err != nil {
-			return subcommand.UsageError{Err: fmt.Errorf("--at: %w", err)}
-		}
-		cfg, err := f.config()
+		return f.run(cmd, environ, repoFlags, args)
+	}
+	return cmd
+}
+
+func (f *backupRestoreFlags) run(cmd *cobra.Command, environ []string, repoFlags *connect.RepositoryFlags, args []string) error {
+	at, err := historyclient.ParseMoment(f.at, time.Now())
+	if err != nil {
+		return subcommand.UsageError{Err: fmt.Errorf("--at: %w", err)}
+	}
+	cfg, err := f.config()
+	if err != nil {
+		return err
+	}
+	return repoFlags.ReadData(cmd.Context(), func(r *backup.Repository, c *backup.Catalog) error {
+		p, err := connect.ChoosePlan(cmd, *f.scratch, r, c, func() (*backup.Plan, error) { return f.plan(cmd, c, args, at) })
 		if err != nil {
 			return err
 		}
-		return repoFlags.ReadData(cmd.Context(), func(r *backup.Repository, c *backup.Catalog) error {
-			p, err := connect.ChoosePlan(cmd, *f.scratch, r, c, func() (*backup.Plan, error) { return f.plan(cmd, c, args, at) })
-			if err != nil {
-				return err
+		if f.dryRun {
+			return printReadable(cmd, c, p)
+		}
+		return c.Try(cmd.Context(), p, func(p *backup.Plan) error {
+			connect.WarnOfDetour(cmd, p)
+			switch {
+			case f.namespace != "":
+				return f.printNamespace(cmd, environ, r, p)
+			case f.snapshot != "":
+				return f.writeSnapshot(cmd, r, p)
 			}
-			if f.dryRun {
-				return printReadable(cmd, c, p)
-			}
-			return c.Try(cmd.Context(), p, func(p *backup.Plan) error {
-				connect.WarnOfDetour(cmd, p)
-				switch {
-				case f.namespace != "":
-					return f.printNamespace(cmd, environ, r, p)
-				case f.snapshot != "":
-					return f.writeSnapshot(cmd, r, p)
-				}
-				return restoreDataDir(cmd, r, p, c.GreatestRevision(), cfg)
-			})
+			return f.restoreDataDir(cmd, r, p, c.GreatestRevision(), cfg)
 		})
-	}
-	return cmd
+	})
 }
 
 func (f *backupRestoreFlags) plan(cmd *cobra.Command, c *backup.Catalog, args []string, at *historypb.Moment) (*backup.Plan, error) {
@@ -149,7 +153,7 @@ func (f *backupRestoreFlags) writeSnapshot(cmd *cobra.Command, r *backup.Reposit
 }
 
 // restoreDataDir carries out the restore plan p. given is the greatest revision that clients are known to have seen.
-func restoreDataDir(cmd *cobra.Command, r *backup.Repository, p *backup.Plan, given int64, cfg member.RestoreConfig) (err error) {
+func (f *restoreFlags) restoreDataDir(cmd *cobra.Command, r *backup.Repository, p *backup.Plan, given int64, cfg member.RestoreConfig) (err error) {
 	if cfg.RaiseAbove > 0 {
 		cfg.RaiseAbove = max(cfg.RaiseAbove, given)
 	}
@@ -162,7 +166,7 @@ func restoreDataDir(cmd *cobra.Command, r *backup.Repository, p *backup.Plan, gi
 	}
 	bar := display.NewProgress(cmd.ErrOrStderr(), "restore", p.Bytes())
 	cfg.Files = &member.BackupFiles{Repository: r, Plan: p, Progress: bar.Add}
-	res, err := member.Restore(cmd.Context(), cfg)
+	res, err := f.restore(cmd.Context(), cfg)
 	bar.End()
 	if err != nil {
 		return err

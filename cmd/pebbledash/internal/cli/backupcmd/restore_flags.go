@@ -2,6 +2,7 @@ package backupcmd
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -24,6 +25,15 @@ type restoreFlags struct {
 	bump                                            uint64
 	// version is the program's version, which the new directory records.
 	version string
+	// succession, if set, restores in place of member.Restore.
+	succession *member.Succession
+}
+
+func (f *restoreFlags) restore(ctx context.Context, cfg member.RestoreConfig) (member.RestoreResult, error) {
+	if f.succession == nil {
+		return member.Restore(ctx, cfg)
+	}
+	return f.succession.Restore(ctx, cfg)
 }
 
 func (f *restoreFlags) add(fs *pflag.FlagSet) {

@@ -88,7 +88,8 @@ be a .zip, .tar, .gz, .zst or .bz2, or a compressed .tar.
 
 The new cluster has the snapshot's keys (with their revisions), leases, users and
 roles. If the cluster has several members, restore each member from the same file,
-with the same --initial-cluster and --initial-cluster-token.`
+with the same --initial-cluster and --initial-cluster-token. "pebbledash restore"
+needs the file on only one member, and none of these flags.`
 	cmd.Args = subcommand.OneFile
 	f := restoreFlags{version: version}
 	var skipHash bool
@@ -99,11 +100,13 @@ with the same --initial-cluster and --initial-cluster-token.`
 	fs.StringVar(&f.resourceGroups, "resource-groups", route.DefaultResourceGroups, "Kubernetes resources that get their own raft group; see the server's flag. Cannot be changed later.")
 	fs.StringVar(&f.etcdPrefix, "etcd-prefix", route.DefaultEtcdPrefix, "The value of kube-apiserver's --etcd-prefix. "+
 		"If it is not set, the snapshot's keys decide. See the same flag in \"pebbledash --help\". Cannot be changed later.")
-	cmd.RunE = func(cmd *cobra.Command, args []string) error { return restore(cmd, &f, skipHash, args[0]) }
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		return restore(cmd, &f, skipHash, cmd.Flags().Changed("etcd-prefix"), args[0])
+	}
 	return cmd
 }
 
-func restore(cmd *cobra.Command, f *restoreFlags, skipHash bool, path string) error {
+func restore(cmd *cobra.Command, f *restoreFlags, skipHash, hasPrefixFlag bool, path string) error {
 	cfg, err := f.config()
 	if err != nil {
 		return err
@@ -124,14 +127,14 @@ func restore(cmd *cobra.Command, f *restoreFlags, skipHash bool, path string) er
 		return err
 	}
 	note := func(text string) { fmt.Fprintln(cmd.ErrOrStderr(), text) }
-	if err := FitRoutes(cmd.Context(), &cfg, f.resourceGroups, cmd.Flags().Changed("etcd-prefix"), note); err != nil {
+	if err := FitRoutes(cmd.Context(), &cfg, f.resourceGroups, hasPrefixFlag, note); err != nil {
 		return err
 	}
 	if limit, err := memlimit.ApplyFallback(memlimit.FromCgroup, memlimit.FromSystem)(); err == nil {
 		cfg.MemoryBytes = int64(limit / 4)
 	}
 	cfg.Logger = slog.New(slog.NewTextHandler(cmd.ErrOrStderr(), &slog.HandlerOptions{Level: slog.LevelWarn}))
-	res, err := member.Restore(cmd.Context(), cfg)
+	res, err := f.restore(cmd.Context(), cfg)
 	if err != nil {
 		return err // The process is about to exit, so there is no need to close cfg.File.
 	}
