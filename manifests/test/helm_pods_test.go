@@ -166,7 +166,7 @@ func (n *node) start(all *objects) (stop func()) {
 }
 
 // TestChartRuns runs the chart's pods: three members and a backup follower. It restores the members after a loss of
-// their volumes, and then restarts them with restore.at still set.
+// their volumes, and then restarts them with restore.at still set. Then it restores them on their volumes.
 func TestChartRuns(t *testing.T) {
 	const values = "backup: {repository: 's3://bucket', allowUnencrypted: true, follow: {enabled: true, extraArgs: [--interval=100ms]}}\n"
 	first := render(t, "pebbledash", values)
@@ -199,6 +199,9 @@ func TestChartRuns(t *testing.T) {
 	good := put("good")
 	covered(put("bad"))
 	stop()
+	moment, err := exec.CommandContext(ctx, n.binary, "backup", "restore", "--dry-run", "--at=now", "--repository="+filepath.Join(n.dir, "bucket")).Output()
+	require.NoError(t, err)
+	line := strings.TrimPrefix(strings.Fields(string(moment))[0], "--line=")
 	require.NoError(t, os.RemoveAll(filepath.Join(n.dir, "claims")))
 
 	restored := render(t, "pebbledash", values+fmt.Sprintf("restore: {at: %d}", good))
@@ -206,6 +209,18 @@ func TestChartRuns(t *testing.T) {
 	expect("good")
 	put("later")
 	stop()
-	n.start(restored)
+	stop = n.start(restored)
 	expect("later")
+	stop()
+
+	again := render(t, "pebbledash", values+fmt.Sprintf("clusterState: existing\nrestore: {id: again, at: %d, line: %s}", good, line))
+	stop = n.start(again)
+	expect("good")
+	put("last")
+	stop()
+	n.start(again)
+	expect("last")
+	old, err := filepath.Glob(filepath.Join(n.dir, "claims/*/data/member/stray/*/VERSION"))
+	require.NoError(t, err)
+	require.Len(t, old, 3)
 }

@@ -191,6 +191,7 @@ func TestChartRefusesInvalidValues(t *testing.T) {
 		"{backup: {repository: /backups}}":                     "repository",
 		"{tls: {source: secrets}}":                             "needs tls.secrets.",
 		"{backup: {follow: {enabled: true}}}":                  "need backup.repository",
+		"{restore: {id: a}}":                                   "restore.id needs",
 		"{restore: {at: 5}}":                                   "need backup.repository",
 		"{restore: {snapshot: {path: a}}}":                     "needs restore.snapshot.volume",
 		"{restore: {at: 5, snapshot: {path: a}}}":              "set only one of them",

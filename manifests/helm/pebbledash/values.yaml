@@ -143,8 +143,10 @@ mirror:
   userSecret: ""
 
 restore:
-  # Restore members with empty volumes from the repository, to this time (2026-12-01T14:05:00Z) or
-  # revision. Volumes that hold a member are never changed. Unset it when the cluster runs.
+  # A word that no earlier restore has used. The pods then set their old data aside: the first is restored, and the others
+  # join it. Without it, only empty volumes are restored, each by itself. Unset it when the cluster runs.
+  id: ""
+  # Restore from the repository, to this time (2026-12-01T14:05:00Z) or revision. Unset it when the cluster runs.
   at: ""
   snapshot:
     # Instead of at: restore this file of "etcdctl snapshot save". Unset it when the cluster runs.

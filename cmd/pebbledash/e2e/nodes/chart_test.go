@@ -165,7 +165,7 @@ func (r *release) loseAll() {
 func (r *release) useEtcdctl() {
 	ask := r.blocks(emergencyPage, "Chart")
 	shell := "secret=server\n" + ask[0]
-	require.Contains(r.t, r.on(1, shell+ask[1]+r.blocks(restorePage, "Finish")[0]), "IS LEADER")
+	require.Contains(r.t, r.on(1, shell+ask[1]), "IS LEADER")
 	r.on(1, shell+"etcdctl put /registry/events/a b\n"+r.blocks(emergencyPage, "The store is full")[0])
 }
 

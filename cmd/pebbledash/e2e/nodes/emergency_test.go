@@ -46,12 +46,12 @@ func TestEmergencies(t *testing.T) {
 
 	l.step("restore")
 	l.on(1, shell+"kubectl create configmap saved; etcdctl snapshot save /share/snapshot.db; kubectl create configmap unsaved")
-	l.onAll("cp /share/snapshot.db /var/backups/")
-	const variables = "token=first cluster=n1=https://10.41.0.1:2380,n2=https://10.41.0.2:2380,n3=https://10.41.0.3:2380\n"
-	for _, commands := range l.blocks(restorePage, "kubeadm") {
-		l.onAll(shell + variables + commands)
-	}
-	l.on(1, shell+l.blocks(restorePage, "Finish")[0])
+	l.on(2, "cp /share/snapshot.db /var/backups/")
+	restore := l.blocks(restorePage, "kubeadm")
+	l.onAll(shell + restore[0])
+	l.on(2, shell+restore[1])
+	l.on(1, shell+restore[2]) // Its flags name no other member.
+	l.on(3, shell+restore[2])
 	requireCluster(3, "saved")
 
 	l.step("lose a node")

@@ -107,8 +107,9 @@ func newMachines(t *testing.T, program string, certificates bool) *machines {
 		m.command(t, name, `exec curl -s --fail-with-body --unix-socket `+socket+` --data-binary "$*" http://here/`+name)
 	}
 	// The fake ssh runs the command locally. It unsets the caller's variables, because a real ssh does not forward
-	// them.
-	m.command(t, "ssh", `shift; unset ${!AWS_*} ${!PEBBLEDASH_*}; AWS_EC2_METADATA_DISABLED=true exec bash -c "$*"`)
+	// them. "pebbledash restore" looks for its member in the real /etc, so it gets the machine's variables instead.
+	m.command(t, "ssh", `if [[ $* == *"pebbledash restore"* ]]; then set -a; . `+m.root+`/etc/pebbledash/$1.env; set +a; fi
+shift; unset ${!AWS_*} ${!PEBBLEDASH_*}; AWS_EC2_METADATA_DISABLED=true exec bash -c "$*"`)
 	return m
 }
 

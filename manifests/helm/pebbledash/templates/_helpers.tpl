@@ -116,6 +116,25 @@ spec:
 - --initial-cluster-token={{ include "pebbledash.domain" . }}
 {{- end }}
 
+{{/* The flags of every member and mirror. */}}
+{{- define "pebbledash.flags" -}}
+{{ include "pebbledash.identity" . }}
+- --listen-client-urls=https://0.0.0.0:2379
+- --advertise-client-urls=https://$(POD_NAME).{{ include "pebbledash.domain" . }}:2379
+- --listen-peer-urls=https://0.0.0.0:2380
+- --listen-metrics-urls=http://0.0.0.0:2381
+- --cert-file=/etc/pebbledash/server/tls.crt
+- --key-file=/etc/pebbledash/server/tls.key
+- --trusted-ca-file=/etc/pebbledash/server/ca.crt
+- --client-cert-auth=true
+- --peer-cert-file=/etc/pebbledash/peer/tls.crt
+- --peer-key-file=/etc/pebbledash/peer/tls.key
+- --peer-trusted-ca-file=/etc/pebbledash/peer/ca.crt
+- --peer-client-cert-auth=true
+- --feature-gates=InitialCorruptCheck=true
+- --watch-progress-notify-interval=5s
+{{- end }}
+
 {{/* The Secret of a certificate. Takes a list of the context and server, peer or backup. */}}
 {{- define "pebbledash.secret" -}}
 {{- $root := first . -}}

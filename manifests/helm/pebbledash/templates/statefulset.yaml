@@ -15,7 +15,14 @@
 {{- if and $snapshot.path (not $snapshot.volume) }}
 {{- fail "restore.snapshot.path needs restore.snapshot.volume, the volume that holds the file" }}
 {{- end }}
-{{- if and (or $at $snapshot.path) (ne .Values.clusterState "new") }}
+{{- $id := .Values.restore.id }}
+{{- if and $id (not (or $at $snapshot.path)) }}
+{{- fail "restore.id needs restore.at or restore.snapshot.path; to end the restore, unset it too" }}
+{{- end }}
+{{- if and $id (int64 .Values.restore.bumpRevision) }}
+{{- fail "with restore.id the cluster chooses a safe revision: unset restore.bumpRevision" }}
+{{- end }}
+{{- if and (or $at $snapshot.path) (not $id) (ne .Values.clusterState "new") }}
 {{- fail "restore makes a new cluster, and clusterState=existing joins one: set only one of them" }}
 {{- end }}
 
@@ -84,33 +91,46 @@ spec:
         - name: restore
           {{- include "pebbledash.container" . | nindent 10 }}
           args:
-            {{- if $at }}
-            - backup
+            {{- if not $id }}
+            - {{ ternary "snapshot" "backup" (empty $at) }}
+            {{- end }}
             - restore
+            {{- if $at }}
             - {{ printf "--at=%s" $at | quote }}
             {{- with .Values.restore.line }}
             - {{ printf "--line=%s" . | quote }}
             {{- end }}
             {{- include "pebbledash.repository.args" $source | nindent 12 }}
             {{- else }}
-            - snapshot
-            - restore
             - {{ printf "/snapshot/%s" $snapshot.path | quote }}
-            {{- range .Values.extraArgs }}{{ if regexMatch "^--(etcd-prefix|resource-groups)=" . }}
+            {{- end }}
+            {{- if $id }}
+            - {{ printf "--id=%s" $id | quote }}
+            - --on={{ $name }}-0
+            - "--"
+            {{- include "pebbledash.flags" . | nindent 12 }}
+            {{- range .Values.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
+            {{- else }}
+            {{- range .Values.extraArgs }}{{ if and (not $at) (regexMatch "^--(etcd-prefix|resource-groups)=" .) }}
             - {{ quote . }}
             {{- end }}{{ end }}
-            {{- end }}
             - --skip-existing
             {{- with int64 .Values.restore.bumpRevision }}
             - --bump-revision={{ . }}
             - --mark-compacted
             {{- end }}
             {{- include "pebbledash.identity" . | nindent 12 }}
+            {{- end }}
             - --initial-cluster={{ include "pebbledash.initialCluster" . }}
           env:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            {{- if and $id .Values.extraEnv }}
+            {{- toYaml .Values.extraEnv | nindent 12 }}
+            {{- end }}
           {{- if $at }}
           {{- include "pebbledash.repository.env" $source | indent 10 }}
           {{- end }}
@@ -118,6 +138,13 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           volumeMounts:
             - {name: data, mountPath: /var/lib/pebbledash}
+            {{- if $id }}
+            - {name: server, mountPath: /etc/pebbledash/server, readOnly: true}
+            - {name: peer, mountPath: /etc/pebbledash/peer, readOnly: true}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+            {{- end }}
             {{- if $at }}
             {{- include "pebbledash.repository.mounts" $source | indent 12 }}
             {{- else }}
@@ -140,21 +167,7 @@ spec:
             - --from-key=/etc/pebbledash/source-client/tls.key
             {{- end }}
             {{- end }}
-            {{- include "pebbledash.identity" . | nindent 12 }}
-            - --listen-client-urls=https://0.0.0.0:2379
-            - --advertise-client-urls=https://$(POD_NAME).{{ include "pebbledash.domain" . }}:2379
-            - --listen-peer-urls=https://0.0.0.0:2380
-            - --listen-metrics-urls=http://0.0.0.0:2381
-            - --cert-file=/etc/pebbledash/server/tls.crt
-            - --key-file=/etc/pebbledash/server/tls.key
-            - --trusted-ca-file=/etc/pebbledash/server/ca.crt
-            - --client-cert-auth=true
-            - --peer-cert-file=/etc/pebbledash/peer/tls.crt
-            - --peer-key-file=/etc/pebbledash/peer/tls.key
-            - --peer-trusted-ca-file=/etc/pebbledash/peer/ca.crt
-            - --peer-client-cert-auth=true
-            - --feature-gates=InitialCorruptCheck=true
-            - --watch-progress-notify-interval=5s
+            {{- include "pebbledash.flags" . | nindent 12 }}
             {{- if not $mirror }}
             - --quota-backend-bytes={{ int64 .Values.storage.quotaBytes }}
             {{- end }}
