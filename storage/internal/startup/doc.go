@@ -2,6 +2,19 @@
 // the other members. storage/internal/bootstrap carries the step out, surveys the directory again, and asks for the next.
 // "The states of a start" in docs/protocol.md lists the states.
 //
+// # Files
+//
+//	situation.go   what a decision depends on, and the steps
+//	next.go        Next, and the decisions for a member with data
+//	empty.go       the decisions for an empty directory
+//	join.go        the same with --join
+//	unfit.go       the decisions for a member that cannot run on its files
+//	places.go      tells a lost disk from a wrong flag or a missing mount
+//	peerstates.go  sums up the other members' answers
+//	advice.go      the advice that depends on those answers
+//	judge.go       the decisions for a member that is already open
+//	succession.go  keeps a cluster that is restored on one member apart from all others
+//
 // # Invariants
 //
 //  1. Its functions are pure: they read no file and no clock, and call no member.

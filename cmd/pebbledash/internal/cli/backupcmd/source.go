@@ -23,7 +23,7 @@ type Source struct {
 func AddSource(cmd *cobra.Command, environ []string, version string) *Source {
 	s := &Source{repository: connect.AddRepositoryFlags(cmd, environ), environ: environ}
 	s.flags.version = version
-	s.flags.scratch = scratchFlag(cmd)
+	s.flags.scratch = connect.AddScratchFlag(cmd)
 	fs := cmd.Flags()
 	fs.Lookup("repository").Usage = strings.Replace(fs.Lookup("repository").Usage, "Required.", "Required with --at.", 1)
 	fs.StringVar(&s.flags.at, "at", "", "Restore this moment of the repository: "+historyclient.MomentHelp+". \"now\" means its newest moment.")
