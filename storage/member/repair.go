@@ -18,10 +18,14 @@ type Concern = datadir.Concern
 
 // Concerns returns what is wrong with the member's directories. The caller must not modify the result.
 func (m *Member) Concerns() []Concern {
+	all := m.concerns
 	if c := m.joinConcern.Load(); c != nil {
-		return append([]Concern{*c}, m.concerns...)
+		all = append([]Concern{*c}, all...)
 	}
-	return m.concerns
+	if c, ok := m.gate.OldMemberConcern(); ok {
+		all = append([]Concern{c}, all...)
+	}
+	return all
 }
 
 // TryFileSystem calls [datadir.TryFileSystem].

@@ -292,6 +292,7 @@ func testRestoredMemberWaitsForOldCluster(t *testing.T) {
 	others[0].kill()
 	first.awaitReady()
 	require.ErrorContains(t, others[1].awaitExit(), "was replaced by a restore")
+	require.Contains(t, fmt.Sprint(first.awaitReady().Concerns()), "from before the restore still runs")
 	// Together they would be a quorum again.
 	for _, m := range others {
 		m.kill()

@@ -67,7 +67,8 @@ func BeginSuccession(ctx context.Context, cfg SuccessionConfig) (_ *Succession, 
 	s.findOwner()
 	if s.dir, err = datadir.Lock(cfg.Dir); errors.Is(err, datadir.ErrLocked) {
 		return nil, fmt.Errorf("%w: stop the member first", err)
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, err
 	}
 	if err = s.survey(); err == nil {

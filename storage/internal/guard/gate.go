@@ -72,9 +72,10 @@ type Gate struct {
 	// hadData holds the initial members that know of an earlier store, with the time at which each first said so.
 	hadData map[uint64]time.Time
 	// storedPeers is the file PEERS at the start. oldPeers holds the peer URLs of the last earlier cluster that has summoned
-	// this member, and warnedOfOld is the time of the last line in the log about that.
+	// this member.
 	storedPeers, oldPeers []string
-	warnedOfOld           time.Time
+	// heardOfOld is the time of the last such summons, and warnedOfOld that of the last line in the log about one.
+	heardOfOld, warnedOfOld time.Time
 }
 
 // NewGate returns a gate that is closed if the log needs the peers' word. mark is that of the log before this process wrote

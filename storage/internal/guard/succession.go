@@ -2,9 +2,11 @@ package guard
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
+	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 	"github.com/pebbledash/pebbledash/storage/internal/startup"
@@ -43,6 +45,19 @@ func (g *Gate) AwaitNoRival(ctx context.Context) {
 	}
 }
 
+const oldMemberRemedy = "stop it, and run \"pebbledash restore --join\" on its machine"
+
+// OldMemberConcern returns a concern, and true, if the cluster that this one has replaced has summoned it recently.
+func (g *Gate) OldMemberConcern() (datadir.Concern, bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.env.Clock.Since(g.heardOfOld) >= reminderInterval {
+		return datadir.Concern{}, false
+	}
+	summary := fmt.Sprintf("a member of the cluster from before the restore still runs, at one of %v", g.oldPeers)
+	return datadir.Concern{Summary: summary, Remedy: oldMemberRemedy}, true
+}
+
 // notePredecessor logs a summons from the cluster that this one has replaced. It returns SummonsAnswer.RestoredAt.
 func (g *Gate) notePredecessor(s peerapi.Summons) int64 {
 	own := g.store()
@@ -52,6 +67,7 @@ func (g *Gate) notePredecessor(s peerapi.Summons) int64 {
 	urls := slices.DeleteFunc(s.Cluster.URLsExcept(0), func(u string) bool { return slices.Contains(g.cfg.Claim.URLs, u) })
 	g.mu.Lock()
 	g.oldPeers = urls
+	g.heardOfOld = g.env.Clock.Now()
 	isDue := g.env.Clock.Since(g.warnedOfOld) >= reminderInterval
 	if isDue {
 		g.warnedOfOld = g.env.Clock.Now()
@@ -59,7 +75,7 @@ func (g *Gate) notePredecessor(s peerapi.Summons) int64 {
 	g.mu.Unlock()
 	if isDue {
 		g.env.Logger.Error("a member of the cluster from before the restore still runs", "cluster", identity.FormatID(s.Cluster.ClusterID),
-			"among", urls, "takes_writes", s.HasLeader, "remedy", "stop it, and run \"pebbledash restore --join\" on its machine")
+			"among", urls, "takes_writes", s.HasLeader, "remedy", oldMemberRemedy)
 	}
 	if !g.cfg.Member.IsReady() {
 		return 0 // A restore that still waits must not stop the cluster that it waits for.

@@ -60,7 +60,8 @@ ETCD_ variables that include ETCD_DATA_DIR. Run it as root, or as the member's u
 		if errors.Is(err, member.ErrRepeated) && f.id != "" {
 			_, err = fmt.Fprintln(cmd.OutOrStdout(), err)
 			return err
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 		if f.isJoining {
@@ -137,9 +138,11 @@ func (f *restoreFlags) findMember(cmd *cobra.Command, args, environ []string) (*
 		return nil, manifest, subcommand.UsageError{Err: fmt.Errorf("--name is %q, but %s name the member %q", f.name, origin, c.Name)}
 	}
 	for _, dir := range []*string{&c.DataDir, &c.WALDir} {
-		if given := *dir; given == "" {
+		given := *dir
+		if given == "" {
 			continue
-		} else if *dir = locate(given); *dir == "" || manifest.IsTemporary(given) {
+		}
+		if *dir = locate(given); *dir == "" || manifest.IsTemporary(given) {
 			return nil, manifest, fmt.Errorf("%s does not keep %s in a folder of this machine: run the command where that volume is mounted, and %s", origin, given, remedy)
 		}
 	}
