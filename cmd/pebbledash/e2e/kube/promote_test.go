@@ -165,6 +165,7 @@ func (p *promotion) startMirror(t *testing.T) {
 	backups.Repository{Program: p.bin.store}.Run(t, "keygen", keyFile)
 	p.repository = backups.Repository{Program: p.bin.store, Flags: []string{"--repository=" + filepath.Join(p.dir, "backups"), "--encryption-key-file=" + keyFile}}
 	p.follower = p.repository.Follow(t, p.clientFlags(mirrorClientURL)...)
+	p.repository.WaitFor(t, 1)
 	p.auditFlags = p.installWebhook(t, mirrorOperators)
 	p.restartControlPlane(t)
 }
