@@ -24,10 +24,11 @@
 // tmpfs in a user namespace, so no disk turns into memory.
 // Without namespaces it is skipped.
 //
-// TestJoins adds members with --join and retires them, with kills, repeats and wrong addresses. A client writes to every
+// TestJoins adds members with --join, retires them and restores them, with kills, repeats and wrong addresses. A client writes to every
 // host all the time. It checks:
 //
-//  10. After each step every member has every write that any host has acknowledged. So no second cluster has taken one.
+//  10. After each step every member has every write that any host has acknowledged, and that no restore has given up.
+//     So no second cluster has taken one.
 //  11. The voters are exactly those that have joined, and were not retired. A stranger and a retired member stay out.
 //
 // # Files

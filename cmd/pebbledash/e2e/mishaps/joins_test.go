@@ -3,9 +3,11 @@ package mishaps
 import (
 	"context"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -33,9 +35,11 @@ type growth struct {
 	// foreign is a cluster of one, with the same authority and another token. stranger has a certificate of another authority.
 	foreign, stranger *host
 
-	mu sync.Mutex // guards written
-	// written holds the keys that any host but foreign has acknowledged.
+	mu sync.Mutex // guards the fields below
+	// written holds the keys that any host but foreign has acknowledged, and that no restore has given up.
 	written []string
+	// restores counts the restores.
+	restores int
 }
 
 // growthSteps holds the steps of TestJoins. Each ends with all members started.
@@ -52,6 +56,7 @@ var growthSteps = []struct {
 	{"retire a joiner", 2, 3, (*growth).retireJoiner},
 	{"retire too many", 3, 3, (*growth).retireTooMany},
 	{"wipe", 3, 4, (*growth).wipeWhileAlone},
+	{"restore", 1, 4, (*growth).restoreOnOne},
 }
 
 func TestJoins(t *testing.T) {
@@ -126,14 +131,17 @@ func newGrowth(t *testing.T, program *server.Binary, seed uint64) *growth {
 func (g *growth) keepWriting(ctx context.Context, name string, client *clientv3.Client) {
 	for i := 0; clock.Sleep(ctx, clock.Real{}, 100*time.Millisecond) == nil; i++ {
 		key := fmt.Sprintf("/registry/%s/%s/%d", []string{"pods", "leases", "secrets"}[i%3], name, i)
+		g.mu.Lock()
+		restores := g.restores
+		g.mu.Unlock()
 		putCtx, cancel := context.WithTimeout(ctx, patience)
 		_, err := client.Put(putCtx, key, key)
 		cancel()
-		if err == nil {
-			g.mu.Lock()
+		g.mu.Lock()
+		if err == nil && restores == g.restores {
 			g.written = append(g.written, key)
-			g.mu.Unlock()
 		}
+		g.mu.Unlock()
 	}
 }
 
@@ -387,4 +395,58 @@ func (g *growth) wipeWhileAlone() {
 	g.start(h)
 	g.awaitLog(h, "waits to join its cluster")
 	g.startWanted()
+}
+
+// restoreOnOne restores a snapshot on one member, and lets the others join it. One of three or more may be forgotten at first,
+// and run on its old data. Each command may be killed, and is repeated.
+func (g *growth) restoreOnOne() {
+	members := g.shuffled(true)
+	saved := g.acknowledged()
+	file := filepath.Join(g.dir, g.unique("snapshot"))
+	require.True(g.t, within(hangTimeout, func() bool { return g.download(members[0], file) == nil }), "cannot save a snapshot")
+	numStopped := len(members)
+	if numStopped >= 3 {
+		numStopped -= g.rng.IntN(2)
+	}
+	g.kill(members[:numStopped]...)
+	g.mu.Lock()
+	g.written = saved
+	g.restores++
+	g.mu.Unlock()
+	id := g.unique("--id=restore")
+	for i, h := range members {
+		args := slices.Concat([]string{"restore", file, id, "--on=" + members[0].name, "--peers=" + members[0].peer, "--"}, g.memberFlags(h))
+		if i == numStopped {
+			g.pause(patience)
+			g.kill(h)
+		}
+		first := h.command(args...)
+		require.NoError(g.t, first.Start())
+		g.pause(500 * time.Millisecond)
+		_ = first.Process.Kill() // It may have ended.
+		_ = first.Wait()
+		require.True(g.t, within(hangTimeout, func() bool {
+			out, err := h.command(args...).CombinedOutput()
+			g.t.Logf("restore on %s: %s", h.name, out)
+			return err == nil
+		}), "cannot restore %s", h.name)
+		g.start(h)
+	}
+}
+
+// download saves a member's snapshot.
+func (g *growth) download(h *host, file string) error {
+	client := etcdclient.New(g.t, clientv3.Config{}, h.client)
+	ctx, cancel := context.WithTimeout(g.t.Context(), hangTimeout)
+	defer cancel()
+	snapshot, err := client.SnapshotWithVersion(ctx)
+	if err != nil {
+		return err
+	}
+	defer snapshot.Snapshot.Close()
+	content, err := io.ReadAll(snapshot.Snapshot)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(file, content, 0o600)
 }

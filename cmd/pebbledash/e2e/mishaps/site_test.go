@@ -143,11 +143,16 @@ func (s *site) identityFlags(h *host) []string {
 	return flags
 }
 
-func (s *site) start(h *host, more ...string) {
-	flags := slices.Concat(s.identityFlags(h), []string{
+// memberFlags returns all flags of a member.
+func (s *site) memberFlags(h *host) []string {
+	return slices.Concat(s.identityFlags(h), []string{
 		"--listen-client-urls=" + h.client, "--advertise-client-urls=" + h.client, "--listen-peer-urls=" + h.peer,
 		"--listen-metrics-urls=" + h.metrics, "--initial-cluster-state=" + h.state, "--election-timeout=500",
-	}, h.flags, h.mistake, more)
+	}, h.flags, h.mistake)
+}
+
+func (s *site) start(h *host, more ...string) {
+	flags := append(s.memberFlags(h), more...)
 	h.logPath = filepath.Join(s.dir, s.unique(h.name+".log."))
 	var err error
 	h.process, err = subprocess.Start(h.name, h.command(flags...), h.logPath)
