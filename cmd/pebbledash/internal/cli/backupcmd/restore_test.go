@@ -28,7 +28,7 @@ func TestBackupBumpTooHigh(t *testing.T) {
 	require.NoError(t, err)
 	cmd := &cobra.Command{}
 	cmd.SetContext(t.Context())
-	require.ErrorContains(t, restoreDataDir(cmd, r, m.Plan(), m.Revision, member.RestoreConfig{
+	require.ErrorContains(t, new(restoreFlags).restoreDataDir(cmd, r, m.Plan(), m.Revision, member.RestoreConfig{
 		Dir: t.TempDir(), Name: "a", InitialCluster: "a=http://127.0.0.1:2380", PeerURLs: []string{"http://127.0.0.1:2380"},
 		BumpRevision: math.MaxInt64 - m.Revision,
 	}), "--bump-revision is too large")
