@@ -74,7 +74,7 @@ func TestPromotedMirrorStaysAMember(t *testing.T) {
 			require.NoError(t, m.process.CheckRunning())
 			return readAs(ctx, etcdclient.Connect(t, m.tls, m.clientURL)[0], "root", password, secretKey, 0)
 		})
-		m.checkRefused(namesake)
+		require.Error(t, readAs(t.Context(), etcdclient.Connect(t, namesake, m.clientURL)[0], "root", password, secretKey, 0))
 		// It has forgotten that the source took the certificate's name for a login.
 		require.ErrorIs(t, errorOf(m.client.Get(t.Context(), secretKey)), rpctypes.ErrUserEmpty)
 		require.Contains(t, m.run("mirror", "status", "--user=root:"+password), "promoted")
