@@ -186,6 +186,20 @@ func restoreAtRandom(t *testing.T, seed uint64) {
 		lost.kill()
 		lost.wipe()
 	}
+	if seed%3 == 1 {
+		t.Log("restore first, and let a supervisor start the old members again")
+		s.killAll()
+		s.mustRun(chosen, command{id: id})
+		for _, m := range s.all {
+			if m != chosen {
+				m.start()
+			}
+		}
+		s.pause(3 * time.Second)
+		chosen.start()
+		s.pause(3 * time.Second)
+		s.requireOneWriter()
+	}
 	for range 40 {
 		m := s.all[rng.IntN(len(s.all))]
 		c := command{isJoining: m != chosen, id: id, cutAt: rng.IntN(2) * rng.IntN(45)}
