@@ -24,7 +24,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// versionSource is what a [historyReader] needs of a [backupSource].
+// versionSource is the part of a [backupSource] that a [historyReader] uses.
 type versionSource interface {
 	versions(hr *historyReader, t target, fn func(*historypb.Version) error) error
 	hasGap(key string) bool
