@@ -58,11 +58,16 @@ type rule struct {
 
 const diskAdvice = "Give the member a faster or dedicated disk, and check what else uses the disk."
 
-// rules mirror the alerts in manifests/monitoring/rules.yaml.
+// Most rules mirror the alerts in manifests/monitoring/rules.yaml.
 var rules = []rule{
 	{"pebbledash_member_damaged_databases", 0, 0, Finding{
 		Level: Bad, Topic: TopicDisk, BlocksStop: true, Summary: "A file is damaged.",
 		Advice: "The member's log names the file and the remedy. Check the disk.",
+	}},
+	{"pebbledash_peer_detour", 0, 0, Finding{
+		Level: Warn, BlocksStop: true, Summary: "The link to another member is cut, so other members relay its messages.",
+		Advice: "The cluster may lose its quorum if a member that relays them stops. Check the network, the firewall and the peer " +
+			"certificates. The member's log names the other member.",
 	}},
 	{"pebbledash_member_recent_repairs", 0, 0, Finding{
 		Level: Warn, Topic: TopicDisk, Summary: "In the last 24 hours, the member could not use its data and had to repair itself.",

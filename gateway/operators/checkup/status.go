@@ -91,6 +91,7 @@ type Backup struct {
 
 // Mirror describes how a mirror follows its source.
 type Mirror struct {
+	// Source is empty if the caller is no administrator.
 	Source string `json:"source"`
 	// State is as in "pebbledash mirror status".
 	State      string  `json:"state"`
@@ -200,6 +201,9 @@ func (s *Status) Restrict(readable func([]route.Prefix) []route.Prefix) {
 	planes = readable(planes)
 	s.Quotas = slices.DeleteFunc(s.Quotas, func(q Quota) bool { return q.Kind == KindPlane && !slices.Contains(planes, route.Prefix(q.Name)) })
 	s.Held = nil
+	if s.Mirror != nil {
+		s.Mirror.Source = ""
+	}
 	s.Notes = append(s.Notes, "Only administrators see the writes that are held back, and all control planes.")
 	all := s.Findings
 	s.Findings = nil

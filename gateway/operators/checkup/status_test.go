@@ -83,6 +83,9 @@ func TestWhenAMemberMayBeStopped(t *testing.T) {
 		{func(c *cluster) { c.runLastRelease(noLeaderFinding()) }, true, "m2: not ready"},
 		{func(c *cluster) { c.runLastRelease(Finding{Level: Bad, Summary: "A file is damaged."}) }, true, "m2: A file is damaged"},
 		{func(c *cluster) { c[1].setCertExpiry(-day) }, true, "m2: The certificate for members has expired"},
+		{func(c *cluster) {
+			c[1].metrics.NewGauge(prometheus.GaugeOpts{Name: "pebbledash_peer_detour", Help: "Detour."}).Set(1)
+		}, true, "m2: The link to another member is cut, so other members relay its messages"},
 		{func(c *cluster) { c[0].closed = 5000 }, true, "m2, m3: The member is more than 1000 revisions behind"},
 		{
 			func(c *cluster) { c[0].rows = map[string][]byte{alarm.Alarm{Kind: alarm.Corrupt}.Row(): nil} },
@@ -165,6 +168,7 @@ func TestRestrictedView(t *testing.T) {
 	c := newCluster()
 	c[1].metrics.NewCounterVec(prometheus.CounterOpts{Name: heldMetric, Help: "Held."}, []string{"resource"}).WithLabelValues("gadgets").Add(30)
 	c[0].cfg.PlaneQuotas = func() []Quota { return []Quota{{KindPlane, "/own", 9, 10}, {KindPlane, "/foreign", 1, 10}} }
+	c[0].cfg.Mirror = func() *Mirror { return &Mirror{Source: "https://foreign:2379"} }
 	view := c.answer(t, 0).Status
 	require.Equal(t, []Held{{"gadgets", 30}}, view.Held)
 	view.Restrict(func([]route.Prefix) []route.Prefix { return []route.Prefix{"/own"} })
@@ -172,4 +176,12 @@ func TestRestrictedView(t *testing.T) {
 	require.NoError(t, err)
 	require.NotRegexp(t, "gadgets|foreign", string(text))
 	require.Regexp(t, "needs attention.*/own has used 90%", string(text))
+}
+
+func TestHiddenFindingBlocksStop(t *testing.T) {
+	c := newCluster()
+	c.runLastRelease(Finding{Level: Bad, AdminOnly: true, Summary: "Other members will refuse this member's certificate."})
+	a := c.answer(t, 0)
+	a.Status.Restrict(func([]route.Prefix) []route.Prefix { return nil })
+	require.Equal(t, []string{"m2: A control plane or a client needs attention"}, Conclude([]Answer{a}).WaitsFor)
 }

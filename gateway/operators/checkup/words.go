@@ -17,6 +17,7 @@ func AllIsWell() Finding {
 // Restricted returns the finding as a user sees it who is no administrator.
 func (f Finding) Restricted() Finding {
 	if f.AdminOnly {
+		f.BlocksStop = f.blocksStop() // In a finding of the last release, only the summary tells this.
 		f.Summary = "A control plane or a client needs attention."
 		f.Advice = AdminOnlyAdvice
 	}
