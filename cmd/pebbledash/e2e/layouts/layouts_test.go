@@ -199,6 +199,37 @@ func TestPackageWithDefaults(t *testing.T) {
 	require.Contains(t, m.run(stranger+1, list), "only root can read /etc/pebbledash/pebbledash.env")
 }
 
+// startInstalled starts a member that commands find, and that leaves the default endpoint free.
+func (m *machine) startInstalled() (stop func()) {
+	stop = m.start(m.command(root, program, "--data-dir=/var/lib/pebbledash", "--listen-peer-urls=http://127.0.0.9:2380",
+		"--listen-client-urls=http://127.0.0.9:2379", "--advertise-client-urls=http://127.0.0.9:2379"))
+	m.await(list)
+	return stop
+}
+
+func TestOtherServerAtDefaultEndpoint(t *testing.T) {
+	m := newMachine(t)
+	stop := m.startInstalled()
+	m.start(m.command(root, program, "--data-dir=/var/lib/by-hand", "--listen-peer-urls=http://127.0.0.1:2380",
+		"--listen-client-urls=http://127.0.0.1:2379", "--advertise-client-urls=http://127.0.0.1:2379"))
+	m.await(list + " --endpoints=127.0.0.1:2379")
+	requireRefusals := func() {
+		for _, line := range []string{
+			"quota set /registry 1Mi", "history purge secrets -A --yes", "members retire default", "migrate abort", "status --wait=0",
+		} {
+			require.Contains(t, m.fail(root, line), "and another server at 127.0.0.1:2379; set --endpoints", line)
+		}
+	}
+	requireRefusals()
+	m.run(root, list+" --endpoints=127.0.0.9:2379")
+
+	stop()
+	m.start(m.command(root, program, "mirror", "--from=http://127.0.0.1:2379", "--data-dir=/var/lib/pebbledash-mirror"))
+	m.await("mirror compare")
+	requireRefusals()
+	require.Contains(t, m.run(root, "history changes -A"), "using the mirror")
+}
+
 // The chart renders the same pods as manifests/statefulset. See TestChartEqualsStatefulSet.
 func TestPodOfChart(t *testing.T) {
 	m := newMachine(t)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net"
 	"slices"
 	"strings"
 
@@ -111,6 +112,9 @@ func (f *ClientFlags) chooseLocal(cmd *cobra.Command) (*Member, error) {
 		fmt.Fprintf(cmd.ErrOrStderr(), "warning: only root can read %s; to reach a server that it describes, run as root, or set --endpoints\n", denied.Origin)
 	}
 	m, err := choose(servers)
+	if m != nil {
+		err = f.checkDefaultEndpoint(cmd.Context(), m, servers)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("%w; %s --endpoints", err, remedy(err))
 	}
@@ -122,6 +126,29 @@ func (f *ClientFlags) chooseLocal(cmd *cobra.Command) (*Member, error) {
 		}
 	}
 	return m, nil
+}
+
+// checkDefaultEndpoint returns an error if the user might mean the server at the default endpoint, and not the chosen one. That
+// server may be in a container, behind a tunnel, or started by hand, and so be missing from servers.
+//
+// REQUIRES: f.Endpoints has its default value.
+func (f *ClientFlags) checkDefaultEndpoint(ctx context.Context, chosen *Member, servers []*Member) error {
+	if f.Target == Console || (f.PrefersMirror && chosen.Kind == KindMirror) {
+		return nil
+	}
+	endpoint := f.Endpoints[0]
+	if slices.ContainsFunc(servers, func(m *Member) bool {
+		isOwn, _ := m.serves(endpoint)
+		return isOwn && (m == chosen || m.Kind == KindEtcd)
+	}) {
+		return nil
+	}
+	conn, err := (&net.Dialer{Timeout: f.dialTimeout}).DialContext(ctx, "tcp", endpoint)
+	if err != nil {
+		return ctx.Err() // Unless the command was interrupted, no server is there.
+	}
+	_ = conn.Close()
+	return subcommand.UsageError{Err: fmt.Errorf("this machine has %s, and another server at %s", chosen.withEndpoint(), endpoint)}
 }
 
 // useLocal fills in the endpoint of the local server and its certificates, if there is one.

@@ -28,6 +28,8 @@ type ClientFlags struct {
 	Access
 	// Target is the server that Config looks for on this machine, if no endpoint is named.
 	Target Target
+	// PrefersMirror is set if the command only reads, and may do so from a mirror that runs beside its source.
+	PrefersMirror bool
 	// IsLocal is set if the endpoints come from the settings of a server on this machine.
 	IsLocal bool
 

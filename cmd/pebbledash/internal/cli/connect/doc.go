@@ -7,6 +7,7 @@
 //  2. A certificate that was found is used only if all endpoints belong to the member with which it was found.
 //  3. Only files and processes of root and of the command's own user describe a member.
 //  4. A description that cannot be read stays a candidate. Its error ends a command that might have meant it.
+//  5. A command that changes something does not pass over a server at its default endpoint, unless that is known to be etcd.
 //
 // # Files
 //

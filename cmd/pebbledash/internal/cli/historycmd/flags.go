@@ -58,6 +58,7 @@ func (f *historyFlags) add(cmd *cobra.Command, environ []string) {
 // addForKeys adds the flags for a command that reads no values.
 func (f *historyFlags) addForKeys(cmd *cobra.Command, environ []string) {
 	f.addForMembers(cmd, environ)
+	f.client.PrefersMirror = true
 	fs := cmd.Flags()
 	fs.StringVar(&f.consistency, "consistency", "l", "Read consistency: l (linearizable) or s (serializable). "+
 		"Serializable reads use the member's local state, and work without a quorum.")

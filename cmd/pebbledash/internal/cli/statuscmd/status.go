@@ -51,6 +51,7 @@ a full quota, because a restart may be their remedy. It is 1 if the time runs ou
 		if *timeout < 0 {
 			return subcommand.UsageError{Err: errors.New("--wait must not be negative")}
 		}
+		client.PrefersMirror = !cmd.Flags().Changed("wait") // A ready mirror does not permit the stop of a member.
 		cfg, err := client.Config(cmd, environ)
 		if err != nil {
 			return err
