@@ -230,6 +230,27 @@ func TestOtherServerAtDefaultEndpoint(t *testing.T) {
 	require.Contains(t, m.run(root, "history changes -A"), "using the mirror")
 }
 
+// The user has not named the member, so nothing but kube-system shows that it holds the kubeconfig's cluster.
+func TestApplyFromUncheckedMember(t *testing.T) {
+	m := newMachine(t)
+	m.startInstalled()
+	kube := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.HasSuffix(r.URL.Path, "/kube-system") {
+			w.WriteHeader(http.StatusForbidden)
+		} else {
+			w.WriteHeader(http.StatusNotFound)
+		}
+	}))
+	defer kube.Close()
+	m.write("/etc/staging", "{clusters: [{name: c, cluster: {server: '"+kube.URL+"'}}], contexts: [{name: c, context: {cluster: c}}], current-context: c}")
+	const apply = "history apply -A --at=1 --dry-run --kubeconfig=/etc/staging"
+	require.Contains(t, m.fail(root, apply), "if it does, add --skip-cluster-check")
+	for _, flag := range []string{" --skip-cluster-check", " --endpoints=127.0.0.9:2379"} {
+		applied, _ := m.try(root, apply+flag)
+		require.Contains(t, applied, "warning: cannot check", flag)
+	}
+}
+
 // The chart renders the same pods as manifests/statefulset. See TestChartEqualsStatefulSet.
 func TestPodOfChart(t *testing.T) {
 	m := newMachine(t)

@@ -131,7 +131,7 @@ func (u *undoRun) checkSelection() error {
 }
 
 // checkCluster returns an error unless the kubeconfig and the members belong to the same cluster. A user who may
-// read only some namespaces gets a warning instead.
+// read only some namespaces gets a warning instead, unless the command itself has chosen the member.
 func (u *undoRun) checkCluster(prefix route.Prefix) error {
 	// The UID of the kube-system namespace identifies a cluster.
 	namespaces := corev1.SchemeGroupVersion.WithResource("namespaces")
@@ -151,6 +151,10 @@ func (u *undoRun) checkCluster(prefix route.Prefix) error {
 			}
 			return nil
 		})
+	}
+	if isForbidden(err) && u.flags.client.IsLocal && !u.flags.skipClusterCheck {
+		return errors.New("cannot check that this machine's member holds the kubeconfig's cluster, because you have no permission to " +
+			"read the namespace kube-system; if it does, add --skip-cluster-check")
 	}
 	if isForbidden(err) {
 		fmt.Fprintln(u.cmd.ErrOrStderr(), "warning: cannot check that the kubeconfig and --endpoints point to the same cluster: no permission to read the namespace kube-system")
