@@ -188,6 +188,21 @@ func TestDiffFromBackups(t *testing.T) {
 	require.Contains(t, b.fail("history diff -n shop %s --line=x", b.endpoints), "--line works only with --repository")
 }
 
+// --repository must not change which objects the arguments name.
+func TestNamespaceOfContextWithBackups(t *testing.T) {
+	b := newBackedUp(t, "ours")
+	b.put("configmaps/default/c", `{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"c","namespace":"default"}}`)
+	b.putConfigMap("c", "old")
+	b.backUp()
+	kubeconfig := filepath.Join(t.TempDir(), "kubeconfig")
+	require.NoError(t, os.WriteFile(kubeconfig, []byte(`{current-context: c, contexts: [{name: c, context: {cluster: c, namespace: shop}}],
+clusters: [{name: c, cluster: {server: "http://unused.invalid"}}]}`), 0o600))
+	t.Setenv("KUBECONFIG", kubeconfig)
+	code, stdout, stderr := runMain(t, []string{historycmd.PluginEnv}, words("history manifests cm/c "+b.repository)...)
+	require.Zero(t, code, stderr)
+	require.Contains(t, stdout, "namespace: shop")
+}
+
 // The command's scratch directory has nothing readable while it waits for an answer, and the repository is free.
 func TestApplyFromBackups(t *testing.T) {
 	const (

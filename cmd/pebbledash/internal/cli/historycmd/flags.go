@@ -89,14 +89,16 @@ const PluginEnv = "PEBBLEDASH_KUBECTL_PLUGIN=1"
 
 // usesAPIServer reports whether the command reads the history through kube-apiserver.
 func (f *historyFlags) usesAPIServer() bool {
+	// That API hides objects from some users. Beside a backup they would look deleted.
+	return f.followsKubeconfig() && !f.usesBackups() && !f.readsLocally
+}
+
+// followsKubeconfig reports whether the user has chosen the cluster by a kubeconfig, and not by endpoints.
+func (f *historyFlags) followsKubeconfig() bool {
 	isSet := func(e string) bool {
 		return strings.HasPrefix(e, connect.ClientEnv+"ENDPOINTS=") && !strings.HasSuffix(e, "=")
 	}
-	// That API hides objects from some users. Beside a backup they would look deleted.
-	if f.usesBackups() {
-		return false
-	}
-	if f.readsLocally || f.set.Lookup("kubeconfig") == nil || f.set.Changed("endpoints") || slices.ContainsFunc(f.environ, isSet) {
+	if f.set.Lookup("kubeconfig") == nil || f.set.Changed("endpoints") || slices.ContainsFunc(f.environ, isSet) {
 		return false
 	}
 	return f.kube.kubeconfig != "" || f.kube.context != "" || slices.Contains(f.environ, PluginEnv)
@@ -122,7 +124,7 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 		}
 		return []target{namespaceTarget(f.prefix, f.namespace)}, nil
 	}
-	if f.namespace == "" && !f.allNamespaces && f.usesAPIServer() {
+	if f.namespace == "" && !f.allNamespaces && f.followsKubeconfig() {
 		if f.namespace, err = f.kube.namespace(); err != nil {
 			return nil, err
 		}
