@@ -93,7 +93,7 @@ func TestPreloadObeysLimits(t *testing.T) {
 	hub.preload()
 	assert.LessOrEqual(t, hub.window.bytes.Load(), int64(minRecentBytes))
 	assert.LessOrEqual(t, hub.resources.bytes.Load(), int64(maxBytes))
-	assert.Equal(t, []string{"p/"}, scrape(t, reg))
+	assert.Equal(t, []string{"p"}, scrape(t, reg))
 }
 
 // TestObjectsOutliveEvents checks that each event is applied to the cached objects before the buffer drops it.
