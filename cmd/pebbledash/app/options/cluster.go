@@ -37,6 +37,8 @@ type ClusterOptions struct {
 	defaulted bool
 	// isOverridden is set if Join has taken the place of a given InitialCluster.
 	isOverridden bool
+	// hasJoinFlag is set if --join was given, even without a URL.
+	hasJoinFlag bool
 }
 
 func newClusterOptions() *ClusterOptions {
@@ -98,6 +100,11 @@ func (o *ClusterOptions) Validate(name string) []error {
 	}
 	errs = append(errs, o.AdvertisePeerURLs.checkAdvertised("initial-advertise-peer-urls")...)
 	errs = append(errs, o.Join.checkAdvertised("join")...)
+	// A script's variable may be empty by mistake. The member would found a cluster of its own.
+	if o.hasJoinFlag && len(o.Join) == 0 {
+		errs = append(errs, errors.New("--join has no URL: give it the peer URL of a running member; the first member of a new "+
+			"cluster starts without the flag"))
+	}
 	if o.ClusterState != clusterStateNew && o.ClusterState != clusterStateExisting {
 		errs = append(errs, fmt.Errorf("--initial-cluster-state must be %q or %q, not %q",
 			clusterStateNew, clusterStateExisting, o.ClusterState))

@@ -203,7 +203,7 @@ func TestConfigFile(t *testing.T) {
 	require.NoError(t, err)
 	o, err := read(t, string(file))
 	require.NoError(t, err)
-	completed := o.Complete(func(string) bool { return true })
+	completed := o.Complete(func(flag string) bool { return flag != "join" })
 	require.Empty(t, completed.Validate())
 	c := completed.Config()
 	require.Equal(t, "infra1", c.Name)

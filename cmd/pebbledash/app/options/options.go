@@ -127,6 +127,7 @@ func (o *Options) Complete(wasSet func(flag string) bool) CompletedOptions {
 	if o.HostAddress != nil {
 		host = cmp.Or(o.HostAddress(), host)
 	}
+	o.Cluster.hasJoinFlag = wasSet("join")
 	o.Cluster.applyJoin()
 	if o.Cluster.InitialCluster == "" {
 		o.Cluster.AdvertisePeerURLs.replaceLocalhost(host, o.Member.ListenPeerURLs, defaultPeerURL)
