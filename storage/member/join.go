@@ -73,21 +73,32 @@ func (m *Member) connectAfterJoin(ctx context.Context) {
 	}
 }
 
-// QuotaBytes returns Config.QuotaBytes, or the cluster's quota if that is 0 and Config.JoinURLs is set. A member that has no
-// current member list yet asks the others. If none answers, it has no quota, and theirs count.
+// QuotaBytes returns Config.QuotaBytes, or the cluster's quota if that is 0 and Config.JoinURLs is set. It asks the others for
+// that. If none answers, the member's own list counts. A new member has no such list, so it has no quota, and theirs count.
 func (m *Member) QuotaBytes(ctx context.Context) int64 {
+	if !m.cfg.takesQuota() {
+		return m.cfg.QuotaBytes
+	}
 	id := m.env.ID
 	members := m.roster.List()
-	if self, _ := identity.Find(members, id.MemberID); m.cfg.takesQuota() && id.Joined && !self.HasServed() {
-		urls, _ := m.dir.Peers() // connectAfterJoin logs the error.
-		isEnough := func(a peerapi.Answer) bool { return a.ClusterID == id.ClusterID && a.Has(m.cfg.PeerURLs) }
-		answers := m.cfg.client().Ask(ctx, urls, false, isEnough)
+	urls, _ := m.dir.Peers() // Without the file, no member answers.
+	listsSelf := func(a peerapi.Answer) bool { return a.ClusterID == id.ClusterID && a.Has(m.cfg.PeerURLs) }
+	if self, _ := identity.Find(members, id.MemberID); id.Joined && !self.HasServed() {
+		answers := m.cfg.client().Ask(ctx, urls, false, listsSelf)
 		cluster, err := slices.DeleteFunc(answers, func(a peerapi.Answer) bool { return a.Err == nil && a.ClusterID != id.ClusterID }).Best(m.cfg.PeerURLs)
 		if err != nil {
 			m.cfg.Logger.Warn("cannot learn the cluster's quota; until this member's next start only the other members enforce it", "error", err)
 			return -1
 		}
-		members = cluster.Members
+		return m.cfg.quota(cluster.Members, id.MemberID).Bytes
+	}
+	// The quota may have been raised while this member was down. With the old one it would stop the writes of all.
+	ctx, cancel := context.WithTimeout(ctx, m.cfg.electionTimeout())
+	defer cancel()
+	isCurrent := func(a peerapi.Answer) bool { return listsSelf(a) && a.HasLeader() }
+	answers := m.cfg.client().Ask(ctx, urls, false, isCurrent)
+	if i := slices.IndexFunc(answers, isCurrent); i >= 0 {
+		members = answers[i].Members
 	}
 	return m.cfg.quota(members, id.MemberID).Bytes
 }

@@ -214,6 +214,29 @@ func testJoinTakesQuota(t *testing.T) {
 	requireQuota(1 << 30)
 }
 
+func TestQuotaIsRaisedWhileJoinerIsDown(t *testing.T) {
+	simulate(t, testQuotaIsRaisedWhileJoinerIsDown)
+}
+
+func testQuotaIsRaisedWhileJoinerIsDown(t *testing.T) {
+	c := newMachines(t, 2, func(cfg *member.Config) { cfg.QuotaBytes = 1 << 30 })
+	founders := slices.Clone(c.all)
+	m := c.addJoiner(founders...)
+	c.start(m)
+	c.requireWhole()
+	m.stop()
+	for _, founder := range founders {
+		founder.stop()
+		founder.cfg.QuotaBytes = 8 << 30
+	}
+	c.start(founders...)
+	c.write(founders[0], 1)
+	var quota atomic.Int64
+	m.onOpen = func(running *member.Member) { quota.Store(running.QuotaBytes(t.Context())) }
+	c.start(m)
+	require.EqualValues(t, 8<<30, quota.Load())
+}
+
 // TestPowerCutAtEachStepOfJoin cuts the power of the joiner, or of the only other member, before each of its syncs. A joiner
 // that is retired then must stay out.
 func TestPowerCutAtEachStepOfJoin(t *testing.T) {

@@ -33,6 +33,8 @@ type machine struct {
 	addr string
 	// inject, if set, sees each operation on the disk.
 	inject atomic.Pointer[func(errorfs.Op) error]
+	// onOpen, if set, is called as soon as the member is open.
+	onOpen func(*member.Member)
 	// running is nil unless the member is open.
 	running atomic.Pointer[member.Member]
 	status  atomic.Pointer[member.RepairStatus]
@@ -175,6 +177,9 @@ func (m *machine) runProcess(ctx context.Context) (again bool, err error) {
 	cfg.OnRepair = func(s member.RepairStatus) { m.status.Store(&s) }
 	running, err := member.Open(ctx, cfg)
 	if err == nil {
+		if m.onOpen != nil {
+			m.onOpen(running)
+		}
 		m.running.Store(running)
 		select {
 		case <-failed:
