@@ -184,6 +184,36 @@ func testJoinWithMistakes(t *testing.T) {
 	foreign.requireWhole()
 }
 
+// The first member's flags give a second cluster the ID of the first.
+func TestRetiredFounderBeginsAgain(t *testing.T) { simulate(t, testRetiredFounderBeginsAgain) }
+
+func testRetiredFounderBeginsAgain(t *testing.T) {
+	c := newMachines(t, 1, nil)
+	founder := c.all[0]
+	c.write(founder, 1)
+	second := c.addJoiner(founder)
+	c.start(second)
+	m := c.addJoiner(founder, second)
+	require.True(t, c.retire(founder, second))
+	require.ErrorIs(t, founder.awaitExit(), member.ErrRemoved)
+	founder.wipe()
+	c.start(founder)
+
+	m.start()
+	m.awaitWaiting("belong to different clusters")
+	m.kill()
+
+	founder.stop()
+	founder.setJoin(second)
+	c.start(founder)
+	founder.await("no concern", func() bool {
+		return strings.Contains(fmt.Sprint(founder.ready().Concerns()), "belongs to another cluster")
+	})
+	founder.kill()
+	c.start(m)
+	c.requireWhole()
+}
+
 func TestJoinTakesQuota(t *testing.T) { simulate(t, testJoinTakesQuota) }
 
 func testJoinTakesQuota(t *testing.T) {

@@ -46,8 +46,8 @@ func (s *Situation) join() Step {
 func (s *Situation) checkJoin() (Step, bool) {
 	running := s.Peers.Running()
 	for _, a := range running {
-		if first := running[0]; a.ClusterID != first.ClusterID || a.Origin.Admit(string(first.Origin.Encode())) != nil {
-			urls := slices.Sorted(slices.Values([]string{first.URL, a.URL}))
+		if i := slices.IndexFunc(running, func(b peerapi.Answer) bool { return areApart(a, b) }); i >= 0 {
+			urls := slices.Sorted(slices.Values([]string{a.URL, running[i].URL}))
 			return Step{Action: Wait, Reason: fmt.Errorf("the members at %s and %s belong to different clusters: correct --join, "+
 				"or stop the one that is left over", urls[0], urls[1])}, true
 		}
@@ -68,6 +68,21 @@ func (s *Situation) checkJoin() (Step, bool) {
 		}
 	}
 	return Step{}, false
+}
+
+// areApart reports whether two running members belong to different clusters. A cluster's ID follows from its first flags. So a
+// retired founder that starts without its data begins a second cluster with the same ID.
+func areApart(a, b peerapi.Answer) bool {
+	if a.ClusterID != b.ClusterID || a.Origin.Admit(string(b.Origin.Encode())) != nil {
+		return true
+	}
+	return a.HasLeader() && b.HasLeader() && servesWithout(a, b.Standing.ID) && servesWithout(b, a.Standing.ID)
+}
+
+// servesWithout reports whether the answer comes from a cluster that has a leader, and no member with the given ID.
+func servesWithout(a peerapi.Answer, id uint64) bool {
+	_, isListed := identity.Find(a.Members, id)
+	return a.HasLeader() && !isListed
 }
 
 // hasSameToken reports whether a member of the answer's cluster has this one's token, or no token is known.
@@ -105,9 +120,11 @@ func (s *Situation) adviseJoiner() string {
 }
 
 // CheckJoined returns a concern, and true, if the --join of a member with data leads to another cluster.
+//
+// REQUIRES: the member is alone in its cluster.
 func CheckJoined(own Store, answers peerapi.Answers) (datadir.Concern, bool) {
 	for _, a := range answers.Running() {
-		if a.ClusterID != own.Identity.ClusterID || own.Origin.Admit(string(a.Origin.Encode())) != nil {
+		if a.ClusterID != own.Identity.ClusterID || own.Origin.Admit(string(a.Origin.Encode())) != nil || servesWithout(a, own.Identity.MemberID) {
 			return datadir.Concern{
 				Summary: fmt.Sprintf("this member serves a store of its own, but --join names %s, which belongs to another cluster", a.URL),
 				Remedy: fmt.Sprintf("correct --join, or stop that member if it is left over; to join that cluster instead, stop this "+
