@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -65,6 +66,29 @@ func TestRetireRefusesMistakes(t *testing.T) {
 		require.Empty(t, stdout)
 		require.Contains(t, stderr, want)
 	}
+}
+
+// A member is not dead just because the command cannot reach its client URL. The leader's own check is off here.
+func TestRetireThroughOneEndpoint(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a cluster")
+	}
+	flags := []string{"--strict-reconfig-check=false", "--advertise-client-urls=http://127.0.0.1:1"}
+	c := server.RunCluster(t, server.Config{Binary: server.PebbledashOnly(t).Path, Args: flags}, 3)
+	retire := func(wantCode int, args ...string) string {
+		t.Helper()
+		code, stdout, stderr := runMain(t, nil, append([]string{"members", "retire", "--endpoints=" + c[0].Endpoint()}, args...)...)
+		require.Equal(t, wantCode, code, "%s%s", stdout, stderr)
+		return stdout + stderr
+	}
+	require.Contains(t, retire(0, "m1", "--dry-run"), "would retire")
+	require.NoError(t, c[2].Kill())
+	require.Eventually(t, func() bool {
+		code, _, _ := runMain(t, nil, "members", "retire", "m3", "--dry-run", "--endpoints="+c[0].Endpoint())
+		return code == 0
+	}, 2*time.Minute, 100*time.Millisecond, "the others have no leader")
+	require.Contains(t, retire(exitFailed, "m2"), "would cost the quorum")
+	require.Contains(t, retire(0, "m3"), "retired")
 }
 
 func TestWaitExplainsMissingPods(t *testing.T) {

@@ -4,6 +4,7 @@
 // Invariants:
 //
 //  1. [Step] removes a voter only while every voter that stays answers and has a leader. [Retirement.Finish] removes one
-//     that serves only while a majority of them does.
+//     only while a majority of them does. If the answering member does not tell its view, that holds only for a voter that
+//     serves at its client URLs.
 //  2. Each step starts from the cluster's current members, so it may be repeated or interrupted.
 package shrink

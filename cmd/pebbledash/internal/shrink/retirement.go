@@ -2,6 +2,7 @@ package shrink
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -10,10 +11,13 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/dial"
+	"github.com/pebbledash/pebbledash/gateway/memberpb"
+	"github.com/pebbledash/pebbledash/gateway/operators/checkup"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
@@ -21,6 +25,8 @@ const (
 	// retryTimeout exceeds the five seconds for which a cluster refuses changes after a member has connected.
 	retryTimeout  = 20 * time.Second
 	retryInterval = 250 * time.Millisecond
+	// viewTimeout limits the wait for a member's view of the others.
+	viewTimeout = 15 * time.Second
 )
 
 // A Retirement removes one member, dead or alive.
@@ -48,7 +54,19 @@ func PlanRetirement(ctx context.Context, cfg dial.Config, name string) (*Retirem
 		return nil, err
 	}
 	r.noteMembers(list.Members)
-	return r, r.checkQuorumStays(ctx, list.GetHeader().GetMemberId())
+	return r, r.checkQuorumStays(ctx, list.GetHeader().GetMemberId(), fetchView(ctx, conn))
+}
+
+// fetchView returns what a member knows of the others. The view is empty if the member does not tell.
+func fetchView(ctx context.Context, conn *grpc.ClientConn) *checkup.Status {
+	ctx, cancel := context.WithTimeout(ctx, viewTimeout)
+	defer cancel()
+	view := &checkup.Status{}
+	answer, err := memberpb.NewCheckupClient(conn).Status(ctx, &memberpb.StatusRequest{})
+	if err != nil || json.Unmarshal(answer.Json, view) != nil {
+		return &checkup.Status{}
+	}
+	return view
 }
 
 func find(members []*pb.Member, name string) (*pb.Member, error) {
@@ -94,21 +112,23 @@ func (r *Retirement) noteMembers(members []*pb.Member) (leaving []*pb.Member) {
 }
 
 // checkQuorumStays returns an error if the cluster needs the member. The leader checks that too, but a flag turns its check
-// off, and it names no member. answering is the ID of a member that has a quorum.
-func (r *Retirement) checkQuorumStays(ctx context.Context, answering uint64) error {
+// off, and it names no member. answering is the ID of a member that has a quorum, and view is its view.
+func (r *Retirement) checkQuorumStays(ctx context.Context, answering uint64, view *checkup.Status) error {
 	check := func(m *pb.Member) error {
-		switch {
+		switch seen := view.Member(fmt.Sprintf("%x", m.ID)); {
 		case m.ID == answering:
 			return nil
 		case len(m.ClientURLs) == 0:
 			return errors.New("it has never started")
+		case seen != nil && seen.Leader != "":
+			return nil // Its client URLs might be out of this machine's reach, as through a tunnel.
 		}
 		return checkServes(ctx, r.cfg, m)
 	}
 	switch {
 	case len(r.Voters) == 0:
 		return fmt.Errorf("%s is the only voter, and cannot be retired; let another member join first", describe(r.Member))
-	case r.Member.IsLearner, check(r.Member) != nil:
+	case r.Member.IsLearner, len(view.Members) == 0 && check(r.Member) != nil:
 		return nil // The cluster has a quorum without it.
 	}
 	var failures []string
