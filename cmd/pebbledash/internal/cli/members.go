@@ -170,6 +170,9 @@ func newMembersShrink(environ []string) *cobra.Command {
 // explainNoQuorum returns the error of a command that needs a quorum. It replaces a timeout with its cause.
 func explainNoQuorum(ctx context.Context, cfg dial.Config, failure error) error {
 	const remedy = `start the other members, and see "pebbledash status"; if most are lost for good, see docs/operations/lost-quorum.md`
+	if dial.IsLearner(failure) {
+		return fmt.Errorf("%w; that member has no vote yet, so name one that has with --endpoints", connect.MemberError{Err: failure})
+	}
 	if !shrink.IsTransient(failure) {
 		return connect.MemberError{Err: failure}
 	}

@@ -92,6 +92,10 @@ func TestStatusAtLearner(t *testing.T) {
 	c[1].AddArgs("--initial-cluster-state=existing")
 	require.NoError(t, c[1].Restart(t.Context()))
 	require.Regexp(t, "(?s)m2 .* learner +not ready.*as m2 sees it.*m2: The member is a learner", statusAt(t, exitFailed, c[1].Endpoint()))
+
+	code, _, stderr := runMain(t, nil, "members", "retire", "m2", "--endpoints="+c[1].Endpoint())
+	require.Equal(t, exitFailed, code)
+	require.Contains(t, stderr, "name one that has with --endpoints")
 }
 
 // A member that waits for its repair answers only probes.
