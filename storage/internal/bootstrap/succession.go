@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
@@ -51,6 +52,8 @@ type Succession struct {
 	joiner datadir.Verdict
 	// uid and gid get the files that root writes.
 	uid, gid int
+	// newDirs holds the folders that the lock has created: --data-dir, --wal-dir and their parents.
+	newDirs []string
 	// Aside is the folder to which the old files have gone, or "".
 	Aside string
 	// Routes are those of the restored member. HasDroppedAlarms is set if the backup had alarms.
@@ -191,7 +194,11 @@ func (s *Succession) Restore(ctx context.Context, cfg RestoreConfig) (res Restor
 	if err := cfg.FS.RemoveAll(scratch); err != nil {
 		return res, err
 	}
-	if res, err = restoreUnnamed(ctx, cfg, staged); err == nil {
+	switch res, err = restoreUnnamed(ctx, cfg, staged); {
+	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
+		err = fmt.Errorf("%w; the disk needs room for the restored data beside the old, which is unchanged: enlarge it, or move %s "+
+			"to another disk, and run the command again", err, s.facts.Path)
+	case err == nil:
 		err = s.setAside()
 	}
 	if err == nil {
@@ -221,17 +228,30 @@ func (s *Succession) Restore(ctx context.Context, cfg RestoreConfig) (res Restor
 }
 
 // findOwner notes the user as which the member runs: the owner of --data-dir, or of the folder in which that will be made.
+// If root owns those, and the data is lost, the owner of --wal-dir counts.
 func (s *Succession) findOwner() {
 	if s.cfg.Dir.FS != nil || os.Geteuid() != 0 {
 		return
 	}
-	dir, _ := filepath.Abs(s.cfg.Dir.DataDir)
-	for _, err := os.Stat(dir); errors.Is(err, os.ErrNotExist) && dir != filepath.Dir(dir); _, err = os.Stat(dir) {
-		dir = filepath.Dir(dir)
-	}
-	if s.uid, s.gid = datadir.OwnerOf(os.Stat(dir)); s.uid == 0 {
+	if s.uid, s.gid = datadir.OwnerOf(os.Stat(s.noteMissing(s.cfg.Dir.DataDir))); s.uid == 0 {
 		s.uid, s.gid = datadir.OwnerOf(os.Stat(s.facts.Path))
 	}
+	if walDir := s.facts.Log.Dir; walDir != "" {
+		s.noteMissing(walDir)
+		if s.uid == 0 && !s.facts.HasIdentity() {
+			s.uid, s.gid = datadir.OwnerOf(os.Stat(walDir))
+		}
+	}
+}
+
+// noteMissing adds dir and its parents to s.newDirs, as far as they are missing. It returns the first that exists.
+func (s *Succession) noteMissing(dir string) string {
+	dir, _ = filepath.Abs(dir)
+	for _, err := os.Stat(dir); errors.Is(err, os.ErrNotExist) && dir != filepath.Dir(dir); _, err = os.Stat(dir) {
+		s.newDirs = append(s.newDirs, dir)
+		dir = filepath.Dir(dir)
+	}
+	return dir
 }
 
 // Close unlocks the directory, and gives the files that root has written to the member's user.
@@ -244,11 +264,28 @@ func (s *Succession) Close() error {
 		top, _, _ := strings.Cut(name, "/")
 		return name == "." || (slices.Contains(datadir.OwnNames(), top) && filepath.Base(name) != datadir.LostAndFound)
 	}
-	for _, dir := range []string{s.cfg.Dir.DataDir, walDir} {
-		if dir == "" {
+	selections := map[string]func(name string) bool{}
+	for _, dir := range s.newDirs {
+		selections[dir] = func(name string) bool { return name == "." }
+	}
+	selections[s.cfg.Dir.DataDir] = isOwn
+	if walDir != "" {
+		selections[walDir] = isOwn
+	}
+	// member/ and its folders may be links to other disks. A link counts only if it leads to a folder of the member's user.
+	for _, sub := range append(datadir.OwnNames(), "") {
+		dir := filepath.Join(s.facts.Path, sub)
+		_, linkErr := os.Readlink(dir)
+		if owner, _ := datadir.OwnerOf(os.Stat(dir + "/.")); linkErr != nil || owner != s.uid {
 			continue
 		}
-		if err := datadir.ChownTree(dir, s.uid, s.gid, isOwn); err != nil {
+		selections[dir] = isOwn
+		if sub == "" || sub == datadir.StateName || sub == datadir.StrayName {
+			selections[dir] = func(name string) bool { return !strings.Contains(name, datadir.LostAndFound) }
+		}
+	}
+	for dir, isSelected := range selections {
+		if err := datadir.ChownTree(dir, s.uid, s.gid, isSelected); err != nil {
 			return fmt.Errorf("cannot give %s to the user %d: %w", dir, s.uid, err)
 		}
 	}
