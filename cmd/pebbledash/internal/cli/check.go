@@ -113,7 +113,7 @@ func findEtcd(cmd *cobra.Command, environ []string, manifest *preflight.Manifest
 	if hasSettings || cmd.ArgsLenAtDash() == 0 || named != "" || cmd.Flags().Changed("endpoints") {
 		return false
 	}
-	m, err := connect.LocalMember(cmd, "")
+	m, err := connect.LocalMember(cmd)
 	if err != nil {
 		fmt.Fprintf(cmd.ErrOrStderr(), "warning: %v; name etcd's manifest\n", err)
 	}

@@ -69,6 +69,7 @@ func parseLocalMirror(m *connect.Member) error {
 		return fmt.Errorf("--data-dir: %w", err)
 	}
 	m.IsEarlier = dir.IsEarlier
+	m.IsPromoted = dir.IsPromoted
 	if err := f.defaultSource(false); err != nil {
 		return err
 	}

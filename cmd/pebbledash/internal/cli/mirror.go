@@ -42,6 +42,8 @@ type mirrorFlags struct {
 	admitsAll         bool
 	// isOnKubeadm is set if kubeadm's files have stood in for flags.
 	isOnKubeadm bool
+	// isRestoring is set if "restore" reads the flags. The directory then needs no data.
+	isRestoring bool
 }
 
 func (f *mirrorFlags) add(to *pflag.FlagSet) {
@@ -146,7 +148,7 @@ func (f *mirrorFlags) config(environ []string) (*options.CompletedConfig, error)
 	if err := f.checkMember(cfg, dir); err != nil {
 		return nil, subcommand.ConfigError{Err: err}
 	}
-	if dir.IsPromoted && !dir.HasData && cfg.NewCluster && !f.all.Changed("join") {
+	if dir.IsPromoted && !dir.HasData && cfg.NewCluster && !f.all.Changed("join") && !f.isRestoring {
 		return nil, fmt.Errorf("the promoted mirror in %s has no data, and would begin an empty store; check that its volume is mounted, "+
 			"or name the other members with --join; a new mirror needs another directory", mirror.DataDir)
 	}

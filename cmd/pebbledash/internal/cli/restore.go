@@ -1,20 +1,28 @@
 package cli
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"io"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/backupcmd"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/connect"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/preflight"
+	"github.com/pebbledash/pebbledash/gateway/migrate"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
+
+// resolveTimeout limits how long the command resolves the member's own peer URLs.
+const resolveTimeout = 10 * time.Second
 
 // restoreFlags are the flags of "restore" that do not describe its source.
 type restoreFlags struct {
@@ -117,7 +125,7 @@ func (f *restoreFlags) findMember(cmd *cobra.Command, args, environ []string) (*
 	case dataDir != "" || file != "":
 		origin = "the ETCD_ variables"
 	default:
-		m, err := connect.LocalMember(cmd, f.name)
+		m, err := connect.LocalStore(cmd, f.name)
 		switch {
 		case err != nil:
 			return nil, manifest, fmt.Errorf("%w; set --name, or %s", err, remedy)
@@ -127,12 +135,22 @@ func (f *restoreFlags) findMember(cmd *cobra.Command, args, environ []string) (*
 			return nil, manifest, fmt.Errorf("%s may change the settings of %s: %s", m.DropIn, m, remedy)
 		}
 		manifest = m.Manifest
+		if m.Kind == connect.KindMirror {
+			manifest.Args = append([]string{"mirror"}, manifest.Args...)
+		}
 		origin = m.Origin
 		locate = func(path string) string { return manifest.HostPath(m.Abs(path)) }
 	}
-	c, err := configOf(cmd.Context(), manifest)
+	c, err := memberConfigOf(cmd.Context(), manifest)
 	if err != nil {
 		return nil, manifest, subcommand.ConfigError{Err: fmt.Errorf("the member would not start with %s: %s", origin, err.Error())}
+	}
+	if c.Mirror != nil {
+		// The restore must not make a mirror's directory, or fill one that would follow its source again.
+		if dir, err := migrate.ReadDirInfo(c.DataDir); err != nil || !dir.IsPromoted {
+			return nil, manifest, errors.Join(err, fmt.Errorf("%s holds no promoted mirror: restore another member; a mirror "+
+				"with an empty directory and --join needs no command", c.DataDir))
+		}
 	}
 	if f.name != "" && f.name != c.Name {
 		return nil, manifest, subcommand.UsageError{Err: fmt.Errorf("--name is %q, but %s name the member %q", f.name, origin, c.Name)}
@@ -150,10 +168,48 @@ func (f *restoreFlags) findMember(cmd *cobra.Command, args, environ []string) (*
 	return c, manifest, nil
 }
 
+// memberConfigOf is like configOf, but the arguments may begin with the command "mirror".
+func memberConfigOf(ctx context.Context, m preflight.Manifest) (*options.CompletedConfig, error) {
+	if len(m.Args) == 0 || m.Args[0] != "mirror" {
+		return configOf(ctx, m)
+	}
+	fs := pflag.NewFlagSet("", pflag.ContinueOnError)
+	fs.SetOutput(io.Discard)
+	f := mirrorFlags{isRestoring: true}
+	f.add(fs)
+	if err := fs.Parse(options.DoubleDash(fs, m.Args[1:])); err != nil {
+		return nil, err
+	}
+	if fs.NArg() > 0 {
+		return nil, fmt.Errorf("%q is no flag", fs.Arg(0))
+	}
+	return f.config(m.Environ)
+}
+
+// checkPeerURLs returns an error if the flags give the member two different addresses. A member with data ignores both flags, so
+// one of them may be out of date.
+func checkPeerURLs(ctx context.Context, c *options.CompletedConfig) error {
+	initial, err := member.ParseInitialCluster(c.InitialCluster, c.InitialClusterToken)
+	if _, missing := initial.Member(c.Name); err != nil || missing != nil {
+		return nil // Only --initial-advertise-peer-urls counts then.
+	}
+	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
+	defer cancel()
+	if err := initial.CheckAdvertised(ctx, c.Name, options.Strings(c.AdvertisePeerURLs), member.ResolveTCP); err != nil {
+		return subcommand.ConfigError{Err: fmt.Errorf("%s: give the member its present peer URL in both flags", err.Error())}
+	}
+	return nil
+}
+
 // begin locks the member's directory, and asks the other members.
 func (f *restoreFlags) begin(cmd *cobra.Command, c *options.CompletedConfig, manifest preflight.Manifest) (*member.Succession, error) {
 	if c.ForceNewCluster {
 		return nil, subcommand.ConfigError{Err: errors.New("the member has --force-new-cluster, and would remove the others at each start: remove that flag")}
+	}
+	if !f.isJoining {
+		if err := checkPeerURLs(cmd.Context(), c); err != nil {
+			return nil, err
+		}
 	}
 	dial, err := peerDialOf(c, manifest)
 	if err != nil {

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"os"
+	"os/exec"
 	"path/filepath"
 	"testing"
 
@@ -60,6 +61,57 @@ func TestRestoreOnce(t *testing.T) {
 	old, err := filepath.Glob(filepath.Join(dir, "member/stray/*/VERSION"))
 	require.NoError(t, err)
 	require.Len(t, old, 2)
+}
+
+func TestRestoreRefusesOutdatedPeerURL(t *testing.T) {
+	environ, dir := restoreEnviron(t)
+	environ = append(environ[:len(environ)-1], "ETCD_INITIAL_CLUSTER=a=http://127.0.0.1:1")
+	code, _, stderr := runMain(t, environ, "restore", snapshotOf36(t))
+	require.Equal(t, exitUsage, code, stderr)
+	require.Contains(t, stderr, "present peer URL in both flags")
+	require.NoDirExists(t, dir)
+}
+
+func TestRestoreOfPromotedMirror(t *testing.T) {
+	dir := t.TempDir()
+	args := []string{"restore", snapshotOf36(t), "--", "mirror", "--data-dir=" + dir, "--from=http://127.0.0.1:1"}
+	code, _, stderr := runMain(t, nil, args...)
+	require.Equal(t, exitFailed, code, stderr)
+	require.Contains(t, stderr, "holds no promoted mirror")
+	require.NoDirExists(t, filepath.Join(dir, "member"))
+
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "MIRROR"), []byte(`{"promoted":true}`), 0o600))
+	code, _, stderr = runMain(t, nil, args...)
+	require.Zero(t, code, stderr)
+	version, err := os.ReadFile(filepath.Join(dir, "member/VERSION"))
+	require.NoError(t, err)
+	require.Contains(t, string(version), "http://127.0.0.1:2480")
+}
+
+// Root must leave no file that the member's user cannot open.
+func TestRestoreAsRoot(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	path := snapshotOf36(t)
+	for _, setup := range []string{
+		"mkdir -p data/member disk && ln -s ../../disk data/member/state && chown -R 1234 .",
+		"mkdir data disk && ln -s ../disk data/member && chown -R 1234 .",
+		"mkdir -p logs/wal && chown -R 1234 logs",
+	} {
+		top := t.TempDir()
+		shell := func(line string) string {
+			cmd := exec.Command("sh", "-c", line)
+			cmd.Dir = top
+			out, err := cmd.CombinedOutput()
+			require.NoError(t, err, string(out))
+			return string(out)
+		}
+		shell(setup)
+		code, _, stderr := runMain(t, nil, "restore", path, "--", "--data-dir="+top+"/data", "--wal-dir="+top+"/logs/wal")
+		require.Zero(t, code, stderr)
+		require.Empty(t, shell("find . -mindepth 1 -uid 0"), setup)
+	}
 }
 
 func TestRestoreRefusesBadInput(t *testing.T) {

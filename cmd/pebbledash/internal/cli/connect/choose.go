@@ -48,11 +48,20 @@ func localServers(cmd *cobra.Command) []*Member {
 }
 
 // LocalMember returns the member or the etcd of this machine, whether it runs or not, or nil if there is none. It never returns
-// a mirror. If name is not empty, only a member of that name counts. It fails for several members, and for unreadable settings.
-func LocalMember(cmd *cobra.Command, name string) (*Member, error) {
-	return choose(slices.DeleteFunc(localServers(cmd), func(m *Member) bool {
-		return m.Kind == KindMirror || (name != "" && m.err == nil && m.Options.Member.Name != name)
+// a mirror. It fails for several members, and for unreadable settings.
+func LocalMember(cmd *cobra.Command) (*Member, error) {
+	return choose(slices.DeleteFunc(localServers(cmd), func(m *Member) bool { return m.Kind == KindMirror }))
+}
+
+// LocalStore is like [LocalMember], but a promoted mirror counts too. If name is not empty, only a member of that name counts.
+func LocalStore(cmd *cobra.Command, name string) (*Member, error) {
+	m, err := choose(slices.DeleteFunc(localServers(cmd), func(m *Member) bool {
+		return (m.Kind == KindMirror && !m.IsPromoted) || (name != "" && m.err == nil && m.Options.Member.Name != name)
 	}))
+	if m != nil && m.Origin == defaultOrigin {
+		return nil, fmt.Errorf("%s holds a promoted mirror, whose flags are unknown", documentedMirrorDir)
+	}
+	return m, err
 }
 
 // HasLocalHistory reports whether a member or a mirror runs on this machine.

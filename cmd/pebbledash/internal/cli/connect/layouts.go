@@ -23,6 +23,8 @@ const (
 	unitDir = "/etc/systemd/system"
 	// documentedMirrorDir is the --data-dir of the unit, the static pod and the manual.
 	documentedMirrorDir = "/var/lib/pebbledash-mirror"
+	// defaultOrigin is the origin of a mirror of which only that directory was found.
+	defaultOrigin = "default flags"
 
 	etcdProgram = "etcd"
 	ownProgram  = "pebbledash"
@@ -169,7 +171,7 @@ func findDropIn(unit string) string {
 
 // defaultMirror returns a mirror with the manual's flags, for one whose process and files the command cannot see.
 func defaultMirror(parse Parser) []*Member {
-	m := &Member{Kind: KindMirror, Origin: "default flags"}
+	m := &Member{Kind: KindMirror, Origin: defaultOrigin}
 	m.Manifest.Args = []string{"--data-dir=" + documentedMirrorDir}
 	m.load(parse)
 	if m.err != nil {

@@ -55,6 +55,8 @@ type Member struct {
 	Flags *pflag.FlagSet
 	// IsEarlier is set for a copy that a mirror has set aside.
 	IsEarlier bool
+	// IsPromoted is set for a mirror whose data directory records its promotion.
+	IsPromoted bool
 	// IsStopped is set if the member is known not to run.
 	IsStopped bool
 	// DropIn is a file of systemd that may override the settings, or "". Its content is not in Options.
@@ -67,7 +69,7 @@ type Member struct {
 	err error
 }
 
-// A Parser sets a member's Options, Flags and IsEarlier from its Kind and its Manifest.
+// A Parser sets a member's Options, Flags, IsEarlier and IsPromoted from its Kind and its Manifest.
 type Parser func(*Member) error
 
 // String names the member and its origin.
