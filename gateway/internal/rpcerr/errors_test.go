@@ -43,6 +43,7 @@ var untranslatedErrors = map[string]string{
 	"membership.ErrNoHealthyQuorum": "only a member under repair gets it",
 	"peerapi.ErrUnderRepair":        "it ends a connection before any call",
 	"peerapi.ErrUnknownMethod":      "it is another member's fault, and needs no code",
+	"member.ErrRepeated":            "only commands restore a member, without a server",
 	"peer.ErrCertificate":           "only anonymous calls between members return it",
 	"member.ErrTooManyPurges":       "the Purge service gives it a code",
 	"member.ErrPurgeWhileCopying":   "the Purge service gives it a code",
