@@ -31,7 +31,7 @@ func One(ctx context.Context, cfg Config, endpoint string) (_ *grpc.ClientConn, 
 
 // withoutEndpoint returns the cause of an error of first, for a single endpoint.
 func withoutEndpoint(err error) error {
-	if joined, ok := err.(interface{ Unwrap() []error }); ok { //nolint:errorlint // Only the outermost error matters.
+	if joined, ok := err.(interface{ Unwrap() []error }); ok {
 		err = joined.Unwrap()[0]
 	}
 	if cause := errors.Unwrap(err); cause != nil {

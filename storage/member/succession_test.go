@@ -164,6 +164,7 @@ func TestRestoresAtRandom(t *testing.T) {
 }
 
 func restoreAtRandom(t *testing.T, seed uint64) {
+	t.Helper()
 	rng := rand.New(rand.NewPCG(seed, 0))
 	hasWALDir := rng.IntN(2) == 0
 	s := newSuccession(t, 3+2*(rng.IntN(4)/3), func(cfg *member.Config) {
