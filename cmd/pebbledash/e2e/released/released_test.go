@@ -122,7 +122,7 @@ var operatorPages = []string{
 }
 
 // newDefaults holds the flag defaults that differ from those of the previous release. The changelog gives the reasons.
-var newDefaults = map[string]string{"bump-revision": "", "cors": ""}
+var newDefaults = map[string]string{"bump-revision": "", "cors": "", "to": ""}
 
 // TestCommands checks that the current version still has all commands and flags of the previous release.
 func TestCommands(t *testing.T) {
