@@ -119,6 +119,7 @@ peers:
 	benchmarks/peers/build.sh etcd-all pebbledash-last
 conformance: build peers
 	$(TEST) -count=1 -p 3 -timeout 30m $(E2E)/{mishaps,snapshot,mirror,faults,kubestorage,operations,backups,crash,cluster,...} ./benchmarks/...
+	$(TEST) -count=1 ./$(CLI) -run 'TestStatus|TestRetire'
 test-modules: manifests console
 	bin=$$($(E2E)/kube/programs.sh); cd manifests/packages && PATH=$$PATH:$$bin go test -vet=off $(TESTFLAGS) -count=1
 	cd gateway/internal/transport/http2 && $(TEST) -count=1
