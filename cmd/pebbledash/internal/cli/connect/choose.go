@@ -120,7 +120,7 @@ func (f *ClientFlags) chooseLocal(cmd *cobra.Command) (*Member, error) {
 	if denied != nil {
 		fmt.Fprintf(cmd.ErrOrStderr(), "warning: only root can read %s; to reach a server that it describes, run as root, or set --endpoints\n", denied.Origin)
 	}
-	m, err := choose(servers)
+	m, err := choose(f.preferDefault(servers))
 	if m != nil {
 		err = f.checkDefaultEndpoint(cmd.Context(), m, servers)
 	}
@@ -135,6 +135,23 @@ func (f *ClientFlags) chooseLocal(cmd *cobra.Command) (*Member, error) {
 		}
 	}
 	return m, nil
+}
+
+// preferDefault narrows equally likely servers down to those at the default endpoint, if there are any.
+//
+// REQUIRES: f.Endpoints has its default value, and the servers are sorted.
+func (f *ClientFlags) preferDefault(servers []*Member) []*Member {
+	if f.Target == Console {
+		return servers
+	}
+	preferred := slices.DeleteFunc(slices.Clone(servers), func(m *Member) bool {
+		isOwn, _ := m.serves(f.Endpoints[0])
+		return !isOwn || compareMembers(servers[0], m) != 0
+	})
+	if len(preferred) == 0 {
+		return servers
+	}
+	return preferred
 }
 
 // checkDefaultEndpoint returns an error if the user might mean the server at the default endpoint, and not the chosen one. That
