@@ -51,7 +51,7 @@ chown pebbledash /var/backups/pebbledash
 printf '%s\n' PEBBLEDASH_REPOSITORY=/var/backups/pebbledash PEBBLEDASH_ALLOW_UNENCRYPTED=true >/etc/pebbledash/backup.env
 systemctl enable --now pebbledash-backup
 until compgen -G '/var/backups/pebbledash/backups/*.json'; do
-	systemctl is-active pebbledash-backup
+	systemctl is-active pebbledash-backup || { journalctl --no-pager --unit=pebbledash-backup && false; }
 	sleep 0.2
 done
 

@@ -213,20 +213,17 @@ func TestOtherServerAtDefaultEndpoint(t *testing.T) {
 	m.start(m.command(root, program, "--data-dir=/var/lib/by-hand", "--listen-peer-urls=http://127.0.0.1:2380",
 		"--listen-client-urls=http://127.0.0.1:2379", "--advertise-client-urls=http://127.0.0.1:2379"))
 	m.await(list + " --endpoints=127.0.0.1:2379")
-	requireRefusals := func() {
-		for _, line := range []string{
-			"quota set /registry 1Mi", "history purge secrets -A --yes", "members retire default", "migrate abort", "status --wait=0",
-		} {
-			require.Contains(t, m.fail(root, line), "and another server at 127.0.0.1:2379; set --endpoints", line)
-		}
-	}
-	requireRefusals()
-	m.run(root, list+" --endpoints=127.0.0.9:2379")
+	const note = "note: using the server at 127.0.0.1:2379; for "
+	require.Contains(t, m.run(root, "quota set /registry 77Mi"), note+"member")
+	require.Contains(t, m.run(root, "status --wait"), note+"member")
+	// Each server can unset only a quota that it has.
+	require.Contains(t, m.fail(root, "quota unset /registry --endpoints=127.0.0.9:2379"), "no quota is stored")
+	m.run(root, "quota unset /registry --endpoints=127.0.0.1:2379")
 
 	stop()
 	m.start(m.command(root, program, "mirror", "--from=http://127.0.0.1:2379", "--data-dir=/var/lib/pebbledash-mirror"))
 	m.await("mirror compare")
-	requireRefusals()
+	require.Contains(t, m.run(root, "quota set /registry 77Mi"), note+"the mirror")
 	require.Contains(t, m.run(root, "history changes -A"), "using the mirror")
 }
 

@@ -121,11 +121,12 @@ func (f *ClientFlags) chooseLocal(cmd *cobra.Command) (*Member, error) {
 		fmt.Fprintf(cmd.ErrOrStderr(), "warning: only root can read %s; to reach a server that it describes, run as root, or set --endpoints\n", denied.Origin)
 	}
 	m, err := choose(f.preferDefault(servers))
-	if m != nil {
-		err = f.checkDefaultEndpoint(cmd.Context(), m, servers)
-	}
 	if err != nil {
 		return nil, fmt.Errorf("%w; %s --endpoints", err, remedy(err))
+	}
+	if m != nil && f.hasOtherDefault(cmd.Context(), m, servers) {
+		fmt.Fprintf(cmd.ErrOrStderr(), "note: using the server at %s; for %s, set --endpoints\n", f.Endpoints[0], m.withEndpoint())
+		return nil, nil
 	}
 	if m != nil && m.IsStopped {
 		for _, other := range servers[1:] {
@@ -154,27 +155,27 @@ func (f *ClientFlags) preferDefault(servers []*Member) []*Member {
 	return preferred
 }
 
-// checkDefaultEndpoint returns an error if the user might mean the server at the default endpoint, and not the chosen one. That
-// server may be in a container, behind a tunnel, or started by hand, and so be missing from servers.
+// hasOtherDefault reports whether a server other than the chosen one listens at the default endpoint. It may be in a container,
+// behind a tunnel, started by hand, or described in a file that only root can read, and so be missing from servers.
 //
 // REQUIRES: f.Endpoints has its default value.
-func (f *ClientFlags) checkDefaultEndpoint(ctx context.Context, chosen *Member, servers []*Member) error {
+func (f *ClientFlags) hasOtherDefault(ctx context.Context, chosen *Member, servers []*Member) bool {
 	if f.Target == Console || (f.PrefersMirror && chosen.Kind == KindMirror) {
-		return nil
+		return false
 	}
 	endpoint := f.Endpoints[0]
 	if slices.ContainsFunc(servers, func(m *Member) bool {
 		isOwn, _ := m.serves(endpoint)
 		return isOwn && (m == chosen || m.Kind == KindEtcd)
 	}) {
-		return nil
+		return false
 	}
 	conn, err := (&net.Dialer{Timeout: f.dialTimeout}).DialContext(ctx, "tcp", endpoint)
 	if err != nil {
-		return ctx.Err() // Unless the command was interrupted, no server is there.
+		return false
 	}
 	_ = conn.Close()
-	return subcommand.UsageError{Err: fmt.Errorf("this machine has %s, and another server at %s", chosen.withEndpoint(), endpoint)}
+	return true
 }
 
 // useLocal fills in the endpoint of the local server and its certificates, if there is one.
