@@ -27,8 +27,7 @@
 set -euo pipefail
 
 # The version of etcd is pinned in etcd/go.mod.
-# Not every module proxy has the source of v1.38.0 yet. The storage suites run with that release's k8s.io/apiserver.
-readonly kube_version=v1.38.0-rc.0
+readonly kube_version=v1.38.0
 # kubemark has left Kubernetes in 1.38, so hollow nodes are of the last version that has it.
 readonly hollow_version=v1.37.3
 readonly kwok_version=v0.8.0
