@@ -78,7 +78,8 @@ func (c *Cluster) checkBackups(now time.Time) []Finding {
 		c.LastBackup = times[len(times)-1]
 	}
 	c.Followed = now.Sub(lastFetch) <= maxFollowGap
-	isFollowLast := lastFetch.After(c.LastBackup)
+	// A follower begins with a full backup, so one sample may find both.
+	isFollowLast := !lastFetch.IsZero() && !lastFetch.Before(c.LastBackup)
 	if isFollowLast {
 		c.LastBackup = lastFetch
 	}

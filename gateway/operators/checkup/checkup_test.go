@@ -266,6 +266,17 @@ func TestLateBackups(t *testing.T) {
 	require.Equal(t, "warn [] The continuous backup has fetched nothing for 10 minutes.", c.findings(t))
 }
 
+// A follower that dies right after its first full backup is late after minutes, and not after a day.
+func TestFollowerDiesAfterItsFullBackup(t *testing.T) {
+	c := newCluster()
+	c[1].calls("Create").Inc()
+	c[1].metrics.NewCounter(prometheus.CounterOpts{Name: changeSetsMetric}).Add(minFetches)
+	require.Empty(t, c.findings(t))
+	require.True(t, c[0].Cluster(t.Context()).Followed)
+	c.advance(2 * maxFollowGap)
+	require.Equal(t, "warn [] The continuous backup has fetched nothing for 10 minutes.", c.findings(t))
+}
+
 func TestRehearsals(t *testing.T) {
 	c := newCluster()
 	times := c[1].metrics.NewGaugeVec(prometheus.GaugeOpts{Name: rehearsalMetric}, []string{"time"})
@@ -374,7 +385,7 @@ func TestBackupsAfterClockWasAhead(t *testing.T) {
 	f.backups = []time.Time{f.started}
 	c.advance(72 * time.Hour)
 	f.cfg.Clock = setBackClock{f.clock}
-	require.Contains(t, c.findings(t), "No member has served a backup or a snapshot for 3 days.")
+	require.Contains(t, c.findings(t), "The continuous backup has fetched nothing for 3 days.")
 }
 
 // resumedClock is the clock of a host that was suspended for three days. Its monotonic clock stood still.
