@@ -54,19 +54,26 @@ func PlanRetirement(ctx context.Context, cfg dial.Config, name string) (*Retirem
 		return nil, err
 	}
 	r.noteMembers(list.Members)
-	return r, r.checkQuorumStays(ctx, list.GetHeader().GetMemberId(), fetchView(ctx, conn))
+	view, err := fetchView(ctx, conn)
+	if err != nil {
+		return nil, fmt.Errorf("cannot learn which members serve, so nothing was changed; repeat the command, or name another endpoint: %w", err)
+	}
+	return r, r.checkQuorumStays(ctx, list.GetHeader().GetMemberId(), view)
 }
 
-// fetchView returns what a member knows of the others. The view is empty if the member does not tell.
-func fetchView(ctx context.Context, conn *grpc.ClientConn) *checkup.Status {
+// fetchView returns what a member knows of the others. The view is empty if the member runs etcd or the last release.
+func fetchView(ctx context.Context, conn grpc.ClientConnInterface) (*checkup.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, viewTimeout)
 	defer cancel()
 	view := &checkup.Status{}
 	answer, err := memberpb.NewCheckupClient(conn).Status(ctx, &memberpb.StatusRequest{})
-	if err != nil || json.Unmarshal(answer.Json, view) != nil {
-		return &checkup.Status{}
+	switch {
+	case status.Code(err) == codes.Unimplemented:
+		return view, nil
+	case err != nil:
+		return nil, err
 	}
-	return view
+	return view, json.Unmarshal(answer.Json, view)
 }
 
 func find(members []*pb.Member, name string) (*pb.Member, error) {
