@@ -8,6 +8,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/spf13/cobra"
 
@@ -172,7 +173,8 @@ func (f *ClientFlags) hasOtherDefault(ctx context.Context, chosen *Member, serve
 	}
 	conn, err := (&net.Dialer{Timeout: f.dialTimeout}).DialContext(ctx, "tcp", endpoint)
 	if err != nil {
-		return false
+		// A server that is overloaded lets the attempt time out.
+		return !errors.Is(err, syscall.ECONNREFUSED)
 	}
 	_ = conn.Close()
 	return true
