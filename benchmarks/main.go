@@ -68,12 +68,24 @@ func run(ctx context.Context, args []string, out, progress io.Writer) error {
 	return save(p, mode, a, results, progress)
 }
 
-// save writes the results twice: as the printed text, and in machine-readable form.
+// resultName names the results of a run by what it measures, such as "failover-5" for five members instead of the usual three.
+func resultName(p *plan, mode string) string {
+	name := mode
+	if p.isDefragOnly {
+		name += "-defragmentations"
+	}
+	if p.members != modes[mode].members {
+		name += fmt.Sprintf("-%d", p.members)
+	}
+	return name
+}
+
+// save writes the results twice: as the printed text, and in machine-readable form. It replaces earlier results of that name.
 func save(p *plan, mode string, a *about.About, results *resultSet, progress io.Writer) error {
 	if err := os.MkdirAll(p.save, 0o755); err != nil {
 		return err
 	}
-	name := fmt.Sprintf("%s-%s-%s", a.Began.Format("2006-01-02-1504"), p.commit, mode)
+	name := resultName(p, mode)
 	text, err := os.Create(filepath.Join(p.save, name+".txt"))
 	if err != nil {
 		return err

@@ -177,6 +177,18 @@ func TestReportUsesExistingColumns(t *testing.T) {
 	}
 }
 
+func TestResultNames(t *testing.T) {
+	for line, want := range map[string]string{
+		"failover -members=3":           "failover",
+		"failover -members=5":           "failover-5",
+		"mirror-copy -defragmentations": "mirror-copy-defragmentations",
+	} {
+		p, mode, err := parse(append(strings.Fields(line), "-server=a=b", "-server=c=d"))
+		require.NoError(t, err)
+		require.Equal(t, want, resultName(p, mode))
+	}
+}
+
 // Each command line that "run.sh all" uses must parse. The page of figures must name it.
 func TestRunScriptCommandLines(t *testing.T) {
 	script, err := os.ReadFile("run.sh")

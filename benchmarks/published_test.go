@@ -37,7 +37,7 @@ func TestResultsArePublished(t *testing.T) {
 			if !strings.Contains(read(use.page), use.words) {
 				t.Errorf("%s no longer uses the mode %s: publish a result, or delete the mode", use.page, mode)
 			}
-		} else if len(glob("results/*-"+mode+".txt"))+len(glob("results/"+mode+".txt")) == 0 {
+		} else if len(glob("results/"+mode+".txt"))+len(glob("results/"+mode+"-[0-9].txt")) == 0 {
 			t.Errorf("the mode %s has no result: publish one (-save), or delete the mode", mode)
 		}
 	}

@@ -277,7 +277,7 @@ func save(p *plan, a *about.About, results []byte, out io.Writer) error {
 	} else if p.isIsolation {
 		name = "isolation-grid"
 	}
-	path := filepath.Join(p.save, name+".txt")
+	path := filepath.Join(p.save, cmp.Or(p.name, name)+".txt")
 	fmt.Fprintln(out, "kept in", path)
 	return os.WriteFile(path, text.Bytes(), 0o644)
 }

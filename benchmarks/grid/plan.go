@@ -57,6 +57,7 @@ type plan struct {
 	dir    string
 	keep   string
 	save   string
+	name   string
 	commit string
 }
 
@@ -92,6 +93,7 @@ func parsePlan(args []string, help io.Writer) (*plan, error) {
 	flags.StringVar(&p.dir, "dir", "/dev/shm", "the directory for the disks' images; it should be in memory")
 	flags.StringVar(&p.keep, "keep", "", "the directory in which to keep the members' logs and metrics, and the timelines of isolation cells")
 	flags.StringVar(&p.save, "save", "", "the directory in which to save the results")
+	flags.StringVar(&p.name, "name", "", "the name of the saved results (default grid, long-grid or isolation-grid)")
 	flags.StringVar(&p.commit, "commit", "unknown", "the commit that is measured")
 	if err := flags.Parse(args); err != nil {
 		return nil, err

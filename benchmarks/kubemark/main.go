@@ -14,7 +14,6 @@ import (
 	"runtime"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/pebbledash/pebbledash/benchmarks/about"
 	"github.com/pebbledash/pebbledash/benchmarks/record"
@@ -177,7 +176,7 @@ func publish(p *plan, a *about.About, results map[string][]*result) error {
 	if err := r.show(); err != nil || p.save == "" {
 		return err
 	}
-	base := filepath.Join(p.save, a.Began.Format(time.DateOnly)+"-"+p.name)
+	base := filepath.Join(p.save, p.name)
 	files := map[string][]byte{".txt": text.Bytes()}
 	switch {
 	case len(p.scenarios) > 0:

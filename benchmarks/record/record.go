@@ -116,7 +116,7 @@ func Read(name string, r io.Reader) (*File, error) {
 	return f, lines.Err()
 }
 
-// ReadDir reads all record files in dir, oldest first. It relies on their names beginning with the date.
+// ReadDir reads all record files in dir, in the order of their names. So "failover" comes after "failover-5".
 func ReadDir(dir string) ([]*File, error) {
 	names, err := filepath.Glob(filepath.Join(dir, "*"+Suffix))
 	if err != nil {

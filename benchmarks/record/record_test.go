@@ -34,12 +34,12 @@ func TestWriteAndRead(t *testing.T) {
 
 func TestReadDir(t *testing.T) {
 	dir := t.TempDir()
-	for _, name := range []string{"2026-02-b", "2026-01-a"} {
+	for _, name := range []string{"failover", "failover-5"} {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name+Suffix), []byte(`{"mode":"full"}`), 0o600))
 	}
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "2026-03.txt"), nil, 0o600))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "grid.txt"), nil, 0o600))
 	files, err := ReadDir(dir)
 	require.NoError(t, err)
 	require.Len(t, files, 2)
-	require.Equal(t, "2026-01-a", files[0].Name, "the oldest first")
+	require.Equal(t, "failover-5", files[0].Name)
 }

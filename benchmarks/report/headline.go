@@ -38,7 +38,7 @@ var Headlines = []Headline{
 	{"150,000 pods: syncs of the log", "pods", "3", "log syncs/s"},
 }
 
-// ratio returns the median ratio of Pebbledash's figure to etcd's, in the latest run that has both.
+// ratio returns the median ratio of Pebbledash's figure to etcd's, in the last file that has both.
 func (h Headline) ratio(files []*record.File) (_ float64, ok bool) {
 	for _, f := range slices.Backward(files) {
 		byPeer := map[string][]float64{}

@@ -107,11 +107,11 @@ func allSections(files []*record.File) []section {
 	return all
 }
 
-// rowsOf returns the latest rows of a table, and the names of the files that they come from.
+// rowsOf returns the rows of a table, and the names of the files that they come from.
 func rowsOf(files []*record.File, sheet string) (rows []record.Row, from []string) {
 	// Values from different runs are not comparable, so take each row from a single file.
 	byRow := map[string]*record.File{}
-	for _, f := range files { // files is sorted oldest first, so the latest result wins.
+	for _, f := range files { // The last file wins.
 		for _, r := range f.Rows {
 			if r.Sheet != sheet {
 				continue
@@ -193,15 +193,14 @@ func writeSection(out *strings.Builder, s section, files []*record.File) {
 	fmt.Fprintf(out, "</div>\n<p class=\"from\">from %s</p>\n", html.EscapeString(strings.Join(from, ", ")))
 }
 
-// writeTexts copies the .txt result files from dir into the HTML page: first those without a date in their name, and then the
-// others, newest first.
+// writeTexts copies the .txt result files from dir into the HTML page.
 func writeTexts(out *strings.Builder, dir string) error {
 	names, err := filepath.Glob(filepath.Join(dir, "*.txt"))
 	if err != nil {
 		return err
 	}
 	out.WriteString("<h2>All results, as they were printed</h2>\n")
-	for _, name := range slices.Backward(names) {
+	for _, name := range names {
 		text, err := os.ReadFile(name)
 		if err != nil {
 			return err
