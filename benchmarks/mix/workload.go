@@ -20,7 +20,7 @@ type Workload struct {
 }
 
 // OfNodes returns the workload of a cluster with the given number of nodes, at a share of its full rate.
-// docs/sizing.md has the origin of the numbers.
+// docs/performance.md has the origin of the numbers.
 func OfNodes(nodes int, share float64) Workload {
 	scale := share * float64(nodes) / 100_000
 	return Workload{
