@@ -2,9 +2,11 @@ package operations
 
 import (
 	"context"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -15,12 +17,69 @@ import (
 )
 
 const (
-	pages = "../../../../docs/operations"
-	// pageTimeout is the timeout for running one page.
-	pageTimeout = 5 * time.Minute
+	docs = "../../../../docs"
+	// caseTimeout is the timeout for running one case.
+	caseTimeout = 5 * time.Minute
+	// shellCase is the case that sets up the operator's shell. The other cases begin with it.
+	shellCase = "shell"
 )
 
-// TestPages runs the shell commands shown in docs/operations, docs/mirror.md and the systemd README.
+// caseOptions holds what a case needs besides new machines.
+type caseOptions struct {
+	// after names a case whose commands run first, in the same script. That case does not run by itself.
+	after string
+	// isBare is set if the case creates its own certificates, and sets up its own shell.
+	isBare bool
+	// needsBucket is set if the case uses the bucket of the examples.
+	needsBucket bool
+	// requireOutcome is set if the outcome of every write must be known.
+	requireOutcome bool
+}
+
+// optionsOfCases holds the options of the cases that have any.
+var optionsOfCases = map[string]caseOptions{
+	"restore": {after: "backup", needsBucket: true},
+	// A rolling restart stops members gracefully.
+	"rolling-restart": {requireOutcome: true},
+	"systemd":         {isBare: true},
+}
+
+// readCases returns the blocks of all cases by their names.
+func readCases(t *testing.T) map[string][]block {
+	t.Helper()
+	cases := map[string][]block{}
+	add := func(name, file string, needsMarker bool) {
+		page, err := os.ReadFile(file)
+		require.NoError(t, err)
+		if needsMarker && !strings.Contains(string(page), "\n<!-- run\n") && !strings.Contains(string(page), "\n<!-- case ") {
+			return
+		}
+		parsed, err := parsePage(name, string(page))
+		require.NoError(t, err, file)
+		for _, c := range parsed {
+			require.Empty(t, cases[c.name], "two cases are named %s", c.name)
+			cases[c.name] = c.blocks
+		}
+	}
+	add("systemd", filepath.Join(systemd, "README.md"), false)
+	for _, folder := range []string{docs, filepath.Join(docs, "operations")} {
+		files, err := filepath.Glob(filepath.Join(folder, "*.md"))
+		require.NoError(t, err)
+		require.NotEmpty(t, files)
+		for _, file := range files {
+			name := strings.TrimSuffix(filepath.Base(file), ".md")
+			if name != "waits" && name != "start" { // These pages have no commands.
+				add(name, file, folder == docs)
+			}
+		}
+	}
+	for name := range optionsOfCases {
+		require.NotEmpty(t, cases[name], "no page has the case %s", name)
+	}
+	return cases
+}
+
+// TestPages runs the shell commands that the manual shows.
 func TestPages(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts clusters")
@@ -29,29 +88,18 @@ func TestPages(t *testing.T) {
 	if binary.Target == server.Etcd {
 		t.Skip("the pages are about Pebbledash; TestRollingRestartOfEtcd is the one for etcd")
 	}
-	files, err := filepath.Glob(filepath.Join(pages, "*.md"))
-	require.NoError(t, err)
-	require.NotEmpty(t, files)
-	for _, file := range append(files, filepath.Join(systemd, "README.md"), filepath.Join(pages, "../mirror.md")) {
-		name := strings.TrimSuffix(filepath.Base(file), ".md")
-		if name == "README" && filepath.Dir(file) == pages {
-			continue // runPage prepends README.md to each page in its directory.
+	isPrelude := map[string]bool{shellCase: true}
+	for _, options := range optionsOfCases {
+		isPrelude[options.after] = true
+	}
+	for _, name := range slices.Sorted(maps.Keys(readCases(t))) {
+		if !isPrelude[name] {
+			t.Run(name, func(t *testing.T) { runCase(t, binary.Path, name, optionsOfCases[name]) })
 		}
-		if name == "waits" || name == "start" {
-			continue // These pages have no commands.
-		}
-		if name == "backup" {
-			continue // restore.md begins with it.
-		}
-		if name == "README" {
-			name = "systemd"
-		}
-		// A rolling restart stops members gracefully, so no write may have an unknown outcome.
-		t.Run(name, func(t *testing.T) { runPage(t, binary.Path, file, name == "rolling-restart") })
 	}
 }
 
-// TestRollingRestartOfEtcd runs rolling-restart.md with etcd. Unlike Pebbledash, etcd is allowed to leave the
+// TestRollingRestartOfEtcd runs the rolling restart with etcd. Unlike Pebbledash, etcd is allowed to leave the
 // outcome of a few writes unknown.
 func TestRollingRestartOfEtcd(t *testing.T) {
 	if testing.Short() {
@@ -61,33 +109,39 @@ func TestRollingRestartOfEtcd(t *testing.T) {
 	// The machines run etcd under the name pebbledash, but the operator needs the real program.
 	operator := t.TempDir()
 	require.NoError(t, os.Symlink(server.PebbledashOnly(t).Path, filepath.Join(operator, "pebbledash")))
-	runPage(t, etcd.Path, filepath.Join(pages, "rolling-restart.md"), false, operator)
+	runCase(t, etcd.Path, "rolling-restart", caseOptions{}, operator)
 }
 
-// runPage runs the commands of a documentation page on new simulated machines. If requireOutcome is set, the
-// outcome of every write must be known. The folders in path come first in the commands' PATH.
-func runPage(t *testing.T, program, file string, requireOutcome bool, path ...string) {
+// runCase runs the commands of a case on new simulated machines. The folders in path come first in the commands' PATH.
+func runCase(t *testing.T, program, name string, options caseOptions, path ...string) {
 	t.Helper()
-	// The systemd page creates its own certificates.
-	m := newMachines(t, program, filepath.Dir(file) != systemd)
-	m.requireOutcome = requireOutcome
-	blocks := readPage(t, file)
-	if filepath.Base(file) == "restore.md" {
+	m := newMachines(t, program, !options.isBare)
+	m.requireOutcome = options.requireOutcome
+	if options.needsBucket {
 		m.addBucket(t)
-		blocks = append(readPage(t, filepath.Join(pages, "backup.md")), blocks...)
 	}
-	if filepath.Dir(file) != systemd {
-		blocks = append(readPage(t, filepath.Join(pages, "README.md")), blocks...)
+	var parts []string
+	if !options.isBare {
+		parts = append(parts, shellCase)
+	}
+	if options.after != "" {
+		parts = append(parts, options.after)
+	}
+	cases := readCases(t)
+	var blocks []block
+	for _, part := range append(parts, name) {
+		require.NotEmpty(t, cases[part], "no page has the case %s", part)
+		blocks = append(blocks, cases[part]...)
 	}
 	for _, name := range []string{"etcd", "etcdctl", "etcdutl"} {
 		peer := server.Peer(t, name)
 		require.NoError(t, os.Symlink(peer.Path, filepath.Join(m.root, "bin", name)))
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), pageTimeout)
+	ctx, cancel := context.WithTimeout(t.Context(), caseTimeout)
 	defer cancel()
 	out, err := m.run(ctx, m.localize(script(blocks)), append(path, filepath.Join(m.root, "usr/local/bin"))...)
 	t.Logf("%s", out)
-	require.NoError(t, err, "%s does not work", file)
+	require.NoError(t, err, "the case %s does not work", name)
 }
 
 // TestPagesFail checks that the script built from a documentation page stops at the first command that fails.
