@@ -64,7 +64,7 @@ func describe(ctx context.Context, p *plan, args []string) (*about.About, error)
 		a.Add("storms", "%d writers of %d KiB", stormWriters, stormObjectBytes>>10)
 	}
 	if p.operationName != "" {
-		a.Add("meanwhile", "%s, as docs/operations/%s.md says", p.operationName, p.operationName)
+		a.Add("meanwhile", "%s, as docs/operations describes it", p.operationName)
 	}
 	if !p.isTry && !p.isSearch {
 		a.Add("measured", "%d turns of each; median (least-greatest)", p.turns)

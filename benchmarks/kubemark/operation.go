@@ -17,8 +17,8 @@ type operation struct {
 	run     func(context.Context, *turn) error
 }
 
-// operations holds the maintenance procedures that the -during flag can select. They are named after their pages in
-// docs/operations.
+// operations holds the maintenance procedures that the -during flag can select. docs/operations describes
+// them.
 var operations = map[string]operation{
 	"rolling-restart": {3, rollingRestart},
 	"replace-member":  {3, replaceMember},

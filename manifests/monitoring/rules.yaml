@@ -21,7 +21,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped."
           runbook: docs/alerts.md#a-member-is-away
-          description: If it is lost, see docs/operations/replace-member.md.
+          description: If it is lost, see docs/operations/members.md.
       # A pod without an address is not a target, so it has no series "up".
       - alert: PebbledashMemberMissing
         expr: count by (job) (up{job="pebbledash"}) < max by (job) (count by (job, instance) (etcd_network_known_peers{job="pebbledash"}))
@@ -195,7 +195,7 @@ groups:
         annotations:
           summary: "A write to the raft log of {{ $labels.instance }} has been running for {{ $value | humanizeDuration }}."
           runbook: docs/alerts.md#slow-disk
-          description: The member stores nothing meanwhile. If its disk is lost, see docs/operations/replace-member.md.
+          description: The member stores nothing meanwhile. If its disk is lost, see docs/operations/members.md.
       - alert: PebbledashWriteStalls
         expr: rate(pebbledash_engine_write_stall_seconds_total{job="pebbledash"}[5m]) > 0.01
         for: 5m

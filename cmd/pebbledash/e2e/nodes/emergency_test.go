@@ -15,7 +15,7 @@ const (
 	emergencyPage = "docs/operations/emergency.md"
 	restorePage   = "docs/operations/restore.md"
 	quorumPage    = "docs/operations/lost-quorum.md"
-	replacePage   = "docs/operations/replace-member.md"
+	replacePage   = "docs/operations/members.md"
 )
 
 // installTools puts the released program and etcdctl on all nodes.
