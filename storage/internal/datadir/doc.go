@@ -1,5 +1,5 @@
 // Package datadir keeps a member's files: it finds, locks, creates, examines and moves them. It uses no network, and
-// decides nothing: storage/internal/startup does, from the result of [Survey]. docs/operations/start.md lists the files.
+// decides nothing: storage/internal/startup does, from the result of [Survey].
 //
 // # Files
 //
@@ -29,6 +29,40 @@
 //	concerns.go     temporary volumes, and file systems without hard links
 //	checkedjson.go  the checksum of the files ORIGIN and REPAIR
 //	permissions.go  file modes and owners
+//
+// # A member's files
+//
+// All are in member/, except where the table names another place. The brackets say what happens if one is unreadable.
+//
+//	state/, raft/   the data, and the raft log, which is log/ below format 6 (damage)
+//	history/        the history (a new one begins). In it, RESERVE holds back space for a full disk, LIMITS has the last
+//	                limits, and CLOCK the time that the member has not seen
+//	VERSION         the identity and the format (damage)
+//	ORIGIN          what the cluster began with (damage)
+//	STARTED         empty; the member has stored data
+//	SYNCED          how far the log is synced (a warning; the log is not written anew)
+//	SEEN            how far the others' logs were (a warning; a repair keeps the old files for good)
+//	ARRIVAL         since when the member has served at its present place (a repair elsewhere needs "members repair")
+//	PEERS           the others' peer URLs (the flags stand in)
+//	REPAIR          why the member needs a repair, and recent repairs (a rollback; without peers all files are checked)
+//	PURGED          the last finished purge (purges are repeated)
+//	RAISE           the cluster must raise its revision before it serves (the start is refused until the file is emptied)
+//	FORCED          empty; the last start had --force-new-cluster
+//	WALDIR          the path of --wal-dir (the start needs the flag)
+//	OWNER, STORE    in --wal-dir: the member and the store of that log (the start is refused)
+//	DATADIR         in --wal-dir: the directory that has last used that log. Commands do not read the log for a copy,
+//	                unless --wal-dir names it (they read it)
+//	LOCK, LOCK.pid  the lock, and its holder
+//	damaged/        old files that expire
+//	stray/          old files that stay
+//	checkpoints/    links for backups in progress
+//	snap, wal       keep etcd out, as newer/ does older releases
+//	RECOVER         beside member/: stands for --force-new-cluster at the next start
+//	fixtures/       beside member/: the certificates of --auto-tls
+//
+// A conversion adds converting/, converted/, reverting/, reverted/, LEFT, REVERT and OUTCOME (see storage/convert). Beside
+// member/, a mirror keeps its notes in MIRROR, snapshots in transit in incoming/, and the copies that it has set aside in
+// earlier/. If MIRROR is unreadable, the start is refused until the file is emptied.
 //
 // # Invariants
 //

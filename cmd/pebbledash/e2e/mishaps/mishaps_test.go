@@ -104,6 +104,9 @@ func (s *site) upgrade(to *server.Binary, some ...*host) {
 }
 
 // exception returns a member's words that the manual lists as a reason not to serve where etcd would, or "".
+//
+// etcd serves in these cases because its database has no checksums, it takes a short log for a torn write, it replays a
+// young store from the log alone, and it compares neither its files nor their origin with what the others remember.
 func (s *site) exception() string {
 	page, err := os.ReadFile("../../../../docs/operations/start.md")
 	require.NoError(s.t, err)
