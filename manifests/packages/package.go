@@ -117,8 +117,7 @@ func (r *release) contents(p *program) (files.Contents, error) {
 	if err != nil {
 		return nil, err
 	}
-	var contents files.Contents
-	for i, f := range []packageFile{
+	all := []packageFile{
 		{path: "/usr/bin/pebbledash", mode: 0o755, source: p.binary},
 		{path: "/usr/bin/" + plugin, mode: 0o777, source: "pebbledash", kind: files.TypeSymlink},
 		// In /usr/bin these names belong to a distribution's etcd.
@@ -137,11 +136,19 @@ func (r *release) contents(p *program) (files.Contents, error) {
 		{path: "/usr/share/bash-completion/completions/pebbledash", mode: 0o644, content: p.completions["bash"]},
 		{path: "/usr/share/fish/vendor_completions.d/pebbledash.fish", mode: 0o644, content: p.completions["fish"]},
 		{path: "/usr/share/zsh/site-functions/_pebbledash", mode: 0o644, content: p.completions["zsh"]},
-		{path: "/usr/share/pebbledash/backup.env", mode: 0o644, source: filepath.Join(r.root, "manifests/backup/backup.env")},
 		{path: "/usr/share/doc/pebbledash/copyright", mode: 0o644, source: filepath.Join(r.root, "LICENSE")},
 		{path: "/" + licensesPath, mode: 0o644, content: p.licenses},
 		{path: "/usr/share/doc/pebbledash/CHANGELOG.md", mode: 0o644, source: filepath.Join(r.root, "CHANGELOG.md")},
+	}
+	// docs/production.md takes these files from the package.
+	for _, file := range []string{
+		"systemd/m1.env", "systemd/m2.env", "systemd/m3.env", "backup/backup.env",
+		"monitoring/prometheus.yaml", "monitoring/rules.yaml", "monitoring/dashboard.json",
 	} {
+		all = append(all, packageFile{path: "/usr/share/pebbledash/" + filepath.Base(file), mode: 0o644, source: filepath.Join(r.root, "manifests", file)})
+	}
+	var contents files.Contents
+	for i, f := range all {
 		if f.content != nil {
 			f.source = filepath.Join(r.work, fmt.Sprintf("%s-%d", p.arch, i))
 			if err := os.WriteFile(f.source, f.content, 0o600); err != nil {

@@ -73,7 +73,7 @@ func TestRelease(t *testing.T) {
 		require.EqualValues(t, 0o755, files[folder+"pebbledash"].Mode)
 		for _, name := range []string{
 			"LICENSE", "LICENSES", "README.md", "pebbledash.1", "completions/pebbledash.bash", "systemd/pebbledash@.service",
-			"systemd/pebbledash-backup.service", "systemd/pebbledash-mirror.service", "systemd/mirror.env",
+			"systemd/pebbledash-backup.service", "systemd/pebbledash-mirror.service", "systemd/mirror.env", "systemd/m3.env", "monitoring/rules.yaml",
 		} {
 			require.Contains(t, files, folder+name)
 		}
@@ -192,6 +192,8 @@ func checkDeb(t *testing.T, path string) {
 		"usr/lib/systemd/system/pebbledash-backup.service": 0o644, "usr/share/pebbledash/backup.env": 0o644,
 		"usr/lib/systemd/system/pebbledash-mirror.service": 0o644, "etc/pebbledash/mirror.env": 0o600,
 		"usr/lib/pebbledash/etcdctl": 0o755, "usr/lib/pebbledash/etcdutl": 0o755,
+		"usr/share/pebbledash/m1.env": 0o644, "usr/share/pebbledash/m2.env": 0o644, "usr/share/pebbledash/m3.env": 0o644,
+		"usr/share/pebbledash/rules.yaml": 0o644, "usr/share/pebbledash/dashboard.json": 0o644,
 	} {
 		require.Contains(t, files, name)
 		require.Equal(t, mode, files[name].Mode&0o777, name)
