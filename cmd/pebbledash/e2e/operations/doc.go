@@ -1,5 +1,5 @@
 // Package operations checks that the commands in the documentation work, by running them. It covers the Markdown pages
-// in docs/operations and manifests/systemd, and each page in docs that has a hidden check or a case. It has only tests.
+// in docs/operations, and each page in docs that has a hidden check or a case. It has only tests.
 //
 // The bash blocks of a case are joined into one script, which stops at the first failure. A page can add checks that
 // are hidden from its readers, in HTML comments that begin with "run". Blocks marked sh are for kubeadm and the chart:

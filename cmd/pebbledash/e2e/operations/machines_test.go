@@ -63,7 +63,7 @@ type unit struct {
 
 // localize replaces the addresses and folders in the text of a documentation page with those of this test.
 func (m *machines) localize(text string) string {
-	for _, folder := range []string{"/etc/", "/var/", "/usr/local/"} {
+	for _, folder := range []string{"/etc/", "/var/", "/usr/local/", "/usr/share/"} {
 		text = strings.ReplaceAll(text, folder, m.root+folder)
 	}
 	if m.bucket != nil {
@@ -72,7 +72,7 @@ func (m *machines) localize(text string) string {
 	return strings.ReplaceAll(text, "10.0.0.", m.network)
 }
 
-// newMachines sets up the machines as manifests/systemd/README.md describes, optionally with certificates. Their units
+// newMachines sets up the machines as docs/production.md describes, optionally with certificates. Their units
 // run the given program in place of pebbledash.
 func newMachines(t *testing.T, program string, certificates bool) *machines {
 	t.Helper()

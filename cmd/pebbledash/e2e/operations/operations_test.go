@@ -28,7 +28,7 @@ const (
 type caseOptions struct {
 	// after names a case whose commands run first, in the same script. That case does not run by itself.
 	after string
-	// isBare is set if the case creates its own certificates, and sets up its own shell.
+	// isBare is set if the case begins with only the package: it creates its own certificates, and sets up its own shell.
 	isBare bool
 	// needsBucket is set if the case uses the bucket of the examples.
 	needsBucket bool
@@ -41,7 +41,7 @@ var optionsOfCases = map[string]caseOptions{
 	"restore": {after: "backup", needsBucket: true},
 	// A rolling restart stops members gracefully.
 	"rolling-restart": {requireOutcome: true},
-	"systemd":         {isBare: true},
+	"production":      {isBare: true, needsBucket: true},
 }
 
 // readCases returns the blocks of all cases by their names.
@@ -61,7 +61,6 @@ func readCases(t *testing.T) map[string][]block {
 			cases[c.name] = c.blocks
 		}
 	}
-	add("systemd", filepath.Join(systemd, "README.md"), false)
 	for _, folder := range []string{docs, filepath.Join(docs, "operations")} {
 		files, err := filepath.Glob(filepath.Join(folder, "*.md"))
 		require.NoError(t, err)
@@ -119,6 +118,9 @@ func runCase(t *testing.T, program, name string, options caseOptions, path ...st
 	m.requireOutcome = options.requireOutcome
 	if options.needsBucket {
 		m.addBucket(t)
+	}
+	if options.isBare {
+		m.installPackage(t)
 	}
 	var parts []string
 	if !options.isBare {
