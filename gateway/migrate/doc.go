@@ -21,9 +21,39 @@
 // # Invariants
 //
 //  1. Nothing is written at the source. Nothing costs it more than a watch that is up to date, a little polling, or a
-//     snapshot that is read as fast as it comes. docs/mirror.md lists the calls.
+//     snapshot that is read as fast as it comes. The next section lists the calls.
 //  2. The copy changes only while the source continues it (continuity.go).
 //  3. The destination admits nobody whom the source is known to refuse (user_copier.go).
+//
+// # Calls at the source
+//
+//	call                            when                                  cost in etcd
+//	Watch                           always, from at most 5,000            further behind, it would hold the lock of
+//	                                revisions or 16 MiB behind            writes for long
+//	Range of single keys            twice a second, and after each        a round of heartbeats
+//	                                pause of the watch
+//	Status, MemberList,             every 5 s; the first two every        no entry of its log
+//	LeaseLeases, LeaseTimeToLive    second with authentication
+//	AuthStatus                      as often, if etcd's log has other     an entry of its log, which would crash
+//	                                new entries                           etcd 3.4
+//	Authenticate                    for a new token or watch              an entry of its log
+//	UserList, UserGet, RoleList,    at each connection, and each          an entry of its log each
+//	RoleGet                         change of users
+//	Downgrade, only to validate     at each connection to etcd 3.5        none; it tells the cluster's version
+//	Snapshot                        for the first copy, after a long      a read transaction, for which a
+//	                                absence, after a change of users      defragmentation waits
+//	HashKV                          for a comparison                      a read of all data
+//
+// # Limits
+//
+//   - While the source has members of etcd 3.4, users are copied only with a snapshot and by [Finish], which does not
+//     notice changes while it runs. A mirror waits until the last such member is upgraded.
+//   - The source may be etcd's grpc-proxy. Learners are skipped, so each side needs the URL of a voting member.
+//   - HashKV covers all current keys, and all changes after the last compaction. It omits a version from before that
+//     compaction if the key has changed since.
+//   - After [Finish] each lease begins with its full TTL. A key whose lease does not exist stays in etcd for ever, but
+//     expires after an hour at the destination.
+//   - A revision must fit into 32 MiB, with up to 4 MiB of earlier ones. Each change counts as its key, its value and 32 bytes.
 //
 // # Single resources
 //
@@ -34,6 +64,10 @@
 //   - Only the latest process writes, and none after the end (notes.go).
 //   - No key that a client has put at the destination is changed (Move.Checked).
 //   - Each key gets a higher revision than it has had at the source.
+//
+// So a watch that resumes at a revision of the source gets all moved keys again. It misses the deletion of a key that was
+// never copied, which is why [Run] should go on until [Finish]. Keys outside the destination's own prefix are moved too, but
+// are not in its groups for events, leases and pods.
 //
 // # Mirrors
 //
