@@ -29,5 +29,7 @@
 //
 // If etcd has never had a leader, a majority stands for "every member".
 //
+// etcd's cluster gets a new ID on the way back, so that it refuses members with directories from before the conversion.
+//
 // A Folder may be used concurrently, and by several processes. The methods that change the store lock it.
 package convert
