@@ -1,5 +1,5 @@
 # Recording and alert rules, for members with the label job="pebbledash". The rules of etcd-mixin
-# also work. These add groups, the revision line, the watch cache and the limiter.
+# also work. These add groups, revisions, the watch cache and the limiter.
 groups:
   - name: pebbledash.records
     rules:
@@ -52,7 +52,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} members hand out revisions; it must be one."
+          summary: "{{ $value }} members lead the cluster; it must be one."
           runbook: docs/alerts.md#no-quorum-or-no-leader
       - alert: PebbledashNoLeader
         expr: pebbledash_group_has_leader{job="pebbledash"} == 0
@@ -88,7 +88,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Revisions are handed out, and none is closed on {{ $labels.instance }}: watches and reads wait."
+          summary: "{{ $labels.instance }} does not apply the new revisions, so watches and reads wait."
           runbook: docs/alerts.md#no-quorum-or-no-leader
       - alert: PebbledashMemberLags
         expr: pebbledash_revline_closed_revision{job="pebbledash"} < on (job) group_left max by (job) (pebbledash_revline_closed_revision{job="pebbledash"} offset 5m)
@@ -246,13 +246,13 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value }} revisions to fan out to watchers."
+          summary: "The watchers of {{ $labels.instance }} are {{ $value }} revisions behind."
           runbook: docs/alerts.md#a-member-lags
       - alert: PebbledashWatchCacheOverrun
         expr: increase(pebbledash_watchcache_overruns_total{job="pebbledash"}[15m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "The window of events of {{ $labels.instance }} was too small: all watchers have to catch up."
+          summary: "{{ $labels.instance }} could not keep enough recent changes in memory: all watchers have to catch up."
           runbook: docs/alerts.md#a-member-lags
       - alert: PebbledashRejectsRequests
         expr: sum by (job, instance, priority_level) (rate(pebbledash_flowcontrol_rejected_requests_total{job="pebbledash"}[5m])) > 0
@@ -267,7 +267,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Requests of {{ $labels.priority_level }} wait for seats on {{ $labels.instance }}."
+          summary: "Requests of {{ $labels.priority_level }} wait in a queue on {{ $labels.instance }}."
           runbook: docs/alerts.md#overload
       - alert: PebbledashConnectionsRefused
         expr: rate(pebbledash_gateway_refused_connections_total{job="pebbledash"}[5m]) > 0
@@ -333,7 +333,7 @@ groups:
         for: 3m
         labels: {severity: critical}
         annotations:
-          summary: No follower can be scraped, so changes might not be backed up.
+          summary: No backup follower can be scraped, so changes might not be backed up.
           runbook: docs/alerts.md#backups-are-behind
       - alert: PebbledashBackupLags
         expr: min by (job) (pebbledash_backup_lag_seconds{job="pebbledash-backup"}) > 60

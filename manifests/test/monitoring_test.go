@@ -163,7 +163,7 @@ type panel struct {
 }
 
 // rows are the expected rows of the dashboard.
-var rows = []string{"Overview", "Groups", "Revision line", "Watch cache", "Limiter", "Pebble", "gRPC"}
+var rows = []string{"Overview", "Groups", "Revisions", "Watch cache", "Limiter", "Pebble", "gRPC"}
 
 var (
 	variableUse = regexp.MustCompile(`\$(\w+)`)
