@@ -5,6 +5,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -205,15 +206,17 @@ func TestChartReplacesAllVolumes(t *testing.T) {
 	}
 }
 
-// TestChartGuards upgrades the released chart, and then tries the steps that could lose the quorum or the data.
+// TestChartGuards upgrades the chart of the previous release, and then tries the steps that could lose the quorum or the data.
 func TestChartGuards(t *testing.T) {
 	r := newPebbledashLab(t, 1).prepareChart()
-	archive := exec.CommandContext(t.Context(), "git", "-C", checkout, "archive", "-o", r.path(1, "/root/released.tar"), "5972a1f", "manifests")
+	releases, err := os.ReadFile(filepath.Join(checkout, "benchmarks/peers/releases.txt"))
+	require.NoError(t, err)
+	commits := strings.Fields(string(releases))
+	previous := commits[len(commits)-1]
+	archive := exec.CommandContext(t.Context(), "git", "-C", checkout, "archive", "-o", r.path(1, "/root/released.tar"), previous, "manifests")
 	require.NoError(t, archive.Run())
 	r.on(1, "tar -C /root -xf /root/released.tar")
 	r.install("/root/"+chart, 1)
-	_, err := r.tryResize(3)
-	require.ErrorContains(t, err, "older chart")
 	r.must(r.tryResize(1))
 	r.load.check()
 	r.resize(3)
