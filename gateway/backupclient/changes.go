@@ -18,7 +18,7 @@ import (
 
 // errOldMember means that the server lacks the Changes RPC. The error's code is Unavailable, so that dial.First tries
 // the next endpoint.
-var errOldMember = status.Error(codes.Unavailable, "the server does not support \"backup follow\": it is etcd, or an older Pebbledash")
+var errOldMember = status.Error(codes.Unavailable, "the server does not support \"backup follow\", and is probably etcd")
 
 // isDiverged reports whether err means that the backed-up revisions are not part of the cluster's past. This happens,
 // for example, after the cluster is restored.

@@ -90,7 +90,7 @@ type PastVersion struct {
 
 var (
 	// ErrNoTimestamps means that a time cannot be resolved to a revision, because no revision has a timestamp.
-	ErrNoTimestamps = errors.New("pebbledash: this member has no timestamps for its revisions; specify a revision instead of a time (timestamps are recorded once all members are upgraded)")
+	ErrNoTimestamps = errors.New("pebbledash: this member has no timestamps for its revisions; specify a revision instead of a time")
 	// ErrFromAfterTo means that From is after To.
 	ErrFromAfterTo = errors.New("pebbledash: the start of the interval is after its end")
 	// ErrVersionsDropped means that some of the requested versions were dropped during the read. It is also returned if

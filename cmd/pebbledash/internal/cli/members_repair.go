@@ -58,7 +58,7 @@ func permitRepair(ctx context.Context, cfg dial.Config, request *memberpb.Permit
 	})
 	switch {
 	case status.Code(err) == codes.Unimplemented:
-		return nil, errors.New("the server cannot permit repairs, because it is etcd or a Pebbledash before v0.4.0; " +
+		return nil, errors.New("the server cannot permit repairs, and is probably etcd; " +
 			"replace the member instead (etcdctl member remove, etcdctl member add)")
 	case err != nil:
 		return nil, explainNoQuorum(ctx, cfg, err)

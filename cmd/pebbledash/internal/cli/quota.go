@@ -85,7 +85,7 @@ func newQuotaSubcommand(environ []string, use, short string, run func(*quotaRun,
 	return cmd
 }
 
-var errNoQuotaService = errors.New("the server cannot change quotas, because it is etcd or an older Pebbledash; upgrade it")
+var errNoQuotaService = errors.New("the server cannot change quotas, and is probably etcd")
 
 func listQuotas(ctx context.Context, conn *grpc.ClientConn) (*historypb.ListQuotasResponse, error) {
 	switch resp, err := historypb.NewQuotasClient(conn).List(ctx, &historypb.ListQuotasRequest{}); {

@@ -89,8 +89,7 @@ func findAtMember(hr *historyReader, prefix route.Prefix, q search.Query, limit 
 	})
 	switch status.Code(err) {
 	case codes.Unimplemented:
-		return nil, errors.New("the server does not support search, because it is etcd or an older Pebbledash; choose " +
-			"another member with --endpoints")
+		return nil, errors.New("the server does not support search, and is probably etcd; choose another one with --endpoints")
 	case codes.NotFound, codes.InvalidArgument:
 		return nil, errors.New(status.Convert(err).Message())
 	default:

@@ -42,7 +42,7 @@ func (f *historyFlags) askPrefix(hr *historyReader, notes io.Writer, targets []t
 	}
 	configured, all, err := listPlanes(hr.ctx, hr.conn)
 	if status.Code(err) == codes.Unimplemented {
-		return "", errors.New("the server has no history, because it is etcd or a Pebbledash before v0.4.0")
+		return "", errors.New("the server has no history, and is probably etcd")
 	}
 	if err != nil {
 		return "", connect.MemberError{Err: err}

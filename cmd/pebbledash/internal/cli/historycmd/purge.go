@@ -81,7 +81,7 @@ func (p *purgeRun) run(args []string) error {
 	client := historypb.NewPurgeClient(hr.conn)
 	switch _, err := client.Progress(hr.ctx, &historypb.PurgeProgressRequest{}); {
 	case status.Code(err) == codes.Unimplemented:
-		return errors.New("the server cannot purge, because it is etcd or an older Pebbledash; upgrade it")
+		return errors.New("the server cannot purge, and is probably etcd")
 	case isForbidden(err):
 		return errors.New("permission denied: only users with the role root may purge")
 	case err != nil:

@@ -199,7 +199,7 @@ func (hr *historyReader) versionsOf(t target, fn func(*historypb.Version) error)
 		case errors.Is(err, io.EOF):
 			return found, nil
 		case status.Code(err) == codes.Unimplemented:
-			return found, fmt.Errorf("the server has no History service: it is etcd, or an older Pebbledash: %w", err)
+			return found, fmt.Errorf("the server has no history, and is probably etcd: %w", err)
 		case err != nil:
 			return found, connect.MemberError{Err: err}
 		}
