@@ -110,13 +110,13 @@ type streamFailures struct{ receive, send prometheus.Counter }
 func registerMemoryMetrics(reg prometheus.Registerer, b *memory.Budget) {
 	auto := promauto.With(reg)
 	auto.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "pebbledash_gateway_request_memory_limit_bytes", Help: "Memory that all requests may claim together.",
+		Name: "pebbledash_gateway_request_memory_limit_bytes", Help: "Memory that all requests may reserve together.",
 	}, func() float64 { return float64(b.TotalBytes()) })
 	auto.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "pebbledash_gateway_request_memory_bytes", Help: "Memory that requests have claimed.",
+		Name: "pebbledash_gateway_request_memory_bytes", Help: "Memory that requests have reserved.",
 	}, func() float64 { return float64(b.UsedBytes()) })
 	auto.NewCounterFunc(prometheus.CounterOpts{
-		Name: "pebbledash_gateway_request_memory_claimed_bytes_total", Help: "Sum of all memory that requests have claimed.",
+		Name: "pebbledash_gateway_request_memory_claimed_bytes_total", Help: "Sum of all memory that requests have reserved.",
 	}, func() float64 { return float64(b.ClaimedBytes()) })
 	auto.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pebbledash_gateway_request_memory_waiters", Help: "Requests that wait for memory.",

@@ -19,7 +19,7 @@ var (
 	descExecuting = prometheus.NewDesc(flowcontrol+"current_executing_requests",
 		"Requests that are currently executing.", byResource, nil)
 	descSeats = prometheus.NewDesc(flowcontrol+"current_executing_seats",
-		"Seats occupied by currently executing requests.", byResource, nil)
+		"Units of the concurrency limit that executing requests take.", byResource, nil)
 	descWaiting = prometheus.NewDesc(flowcontrol+"current_inqueue_requests",
 		"Requests that are currently waiting in a queue.", byResource, nil)
 	descDispatched = prometheus.NewDesc(flowcontrol+"dispatched_requests_total",
@@ -27,9 +27,9 @@ var (
 	descRejected = prometheus.NewDesc(flowcontrol+"rejected_requests_total",
 		"Requests that were refused, or were cancelled while waiting.", append(byResource, "reason"), nil)
 	descLimit = prometheus.NewDesc(flowcontrol+"nominal_limit_seats",
-		"Concurrency limit, in seats. Each executing request occupies one or more seats.", byClass, nil)
+		"Concurrency limit. A request takes one unit (seat) of it, and a large list takes several.", byClass, nil)
 	descUsed = prometheus.NewDesc(flowcontrol+"current_limit_seats_used",
-		"Seats (units of request concurrency) that are in use.", byClass, nil)
+		"Units of the concurrency limit that are in use.", byClass, nil)
 	descWaitingBytes = prometheus.NewDesc(flowcontrol+"current_inqueue_bytes",
 		"Bytes of the requests that are currently waiting in a queue.", byClass, nil)
 

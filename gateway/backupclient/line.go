@@ -95,7 +95,7 @@ func (c *creator) choosePrevious(ctx context.Context, client backuppb.BackupClie
 }
 
 // errNoLine has the code that isDiverged looks for.
-var errNoLine = status.Error(codes.Aborted, "the cluster continues no line of the repository")
+var errNoLine = status.Error(codes.Aborted, "the cluster's data continues none of the repository's backups")
 
 // chooseLine returns the name of the line (unbroken sequence of revisions) for the full backup m. Normally m joins the
 // previous backup's line. But the cluster may have diverged from that line, for example through a restore, so

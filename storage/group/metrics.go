@@ -97,7 +97,7 @@ func NewCollector(names []string, groups []*Group) *Collector {
 		func(s *sample) float64 { return float64(s.inflightEntries) })
 	gauge("inflight_bytes", "Bytes of the entries that were proposed here and are not applied yet.",
 		func(s *sample) float64 { return float64(s.inflightBytes) })
-	gauge("inflight_budget_bytes", "Bytes of requests that the group may have in flight before further ones wait for evaluation.",
+	gauge("inflight_budget_bytes", "Bytes of requests that may be proposed and not yet applied. Further requests wait.",
 		func(s *sample) float64 {
 			bytes, _ := s.cfg.Pacer.budget()
 			return float64(min(bytes, s.cfg.MaxInflightBytes))
@@ -116,9 +116,9 @@ func NewCollector(names []string, groups []*Group) *Collector {
 		func(s *sample) *atomic.Int64 { return &s.counts.evaluated })
 	counter("proposals_committed_total", "Requests that were evaluated here, and are committed and applied.",
 		func(s *sample) *atomic.Int64 { return &s.counts.committed })
-	counter("proposals_lost_total", "Requests whose outcome is unknown because this member stopped being the sequencer.",
+	counter("proposals_lost_total", "Requests whose outcome is unknown because this member stopped being the cluster's leader.",
 		func(s *sample) *atomic.Int64 { return &s.counts.lost })
-	counter("proposals_abandoned_total", "Requests whose callers stopped waiting for the outcome. Multi-group requests count in core.",
+	counter("proposals_abandoned_total", "Requests whose callers stopped waiting for the outcome. Requests of several groups count in core.",
 		func(s *sample) *atomic.Int64 { return &s.counts.abandoned })
 	counter("proposals_refused_total", "Entries that raft dropped, and that were proposed again.",
 		func(s *sample) *atomic.Int64 { return &s.counts.refused })
@@ -128,7 +128,7 @@ func NewCollector(names []string, groups []*Group) *Collector {
 		func(s *sample) *atomic.Int64 { return &s.cfg.Log.truncations })
 	counter("leader_changes_total", "Leader changes seen by this member.",
 		func(s *sample) *atomic.Int64 { return &s.counts.leaderChanges })
-	counter("fences_total", "Number of fence entries applied. A fence is the raft log entry with which a new sequencer takes over.",
+	counter("fences_total", "Applied log entries with which a new leader of the cluster has taken over the group.",
 		func(s *sample) *atomic.Int64 { return &s.counts.fences })
 	counter("snapshots_sent_total", "Snapshots that another member has accepted.",
 		func(s *sample) *atomic.Int64 { return &s.counts.snapshotsSent })

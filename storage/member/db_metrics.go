@@ -51,7 +51,7 @@ func newDBCollector(m *Member) *dbCollector {
 			"Bytes of raft log kept so that members can catch up after receiving a snapshot of this group. Includes "+
 				"other groups' entries in the same files.", "group"),
 		debt:    desc("pebbledash_member_debt_bytes", "Bytes that flushes and LSM compactions of the state must still write for the applied writes."),
-		maxDebt: desc("pebbledash_member_debt_limit_bytes", "The debt from which the resource that writes most is held back."),
+		maxDebt: desc("pebbledash_member_debt_limit_bytes", "Limit of debt_bytes. Above it, the resource that writes most is held back."),
 		held:    desc("pebbledash_member_held_files", "Files of the state that are held open, and so stay readable if they are deleted."),
 		unheld: desc("pebbledash_member_unheld_files",
 			"Files of the state that are not held open. Unless this is 0, a snapshot can fail once the data directory is deleted."),

@@ -60,8 +60,8 @@ func (m *Member) forceNewCluster(ctx context.Context, isFlag bool) (former []uin
 	abandoned := found.FirstAbandoned
 	newestEpoch := found.NewestEpoch
 	if found.Unverified {
-		m.cfg.Logger.Warn("cannot verify that this member has all parts of the last multi-group transaction: " +
-			"the transaction's revision has been compacted")
+		m.cfg.Logger.Warn("cannot verify that this member has all parts of the last change that spans several raft groups: " +
+			"its revision has been compacted")
 	}
 	// Epoch numbers must increase, and they are taken from core's raft term. If this member missed an election in core,
 	// core's term here may be lower than the newest epoch in another group. Raise the term in that case.
@@ -147,7 +147,7 @@ func (m *Member) warnIfGroupLagged() error {
 	if m.seq.Local().HasRecovered() {
 		// This member's replica of a group lacked the last multi-group change, so the sequencer had to complete the
 		// change there. The replica may also lack the earlier changes on which that change was based.
-		m.cfg.Logger.Warn("a raft group on this member lacked the last multi-group change, and might lack earlier " +
+		m.cfg.Logger.Warn("a raft group on this member lacked the last change that spans several groups, and might lack earlier " +
 			"changes; stop the member and run pebbledash verify")
 	}
 	// Look for two signs that a group has missed changes. First, core has compacted at a revision that no group has

@@ -154,10 +154,10 @@ func TestForceNewClusterRepairsLastChange(t *testing.T) {
 	n.c.open(n)
 	defer n.close()
 	require.Equal(t, "last", n.get(key))
-	require.Equal(t, 1, n.log.count("a raft group on this member lacked the last multi-group change, and might lack "+
+	require.Equal(t, 1, n.log.count("a raft group on this member lacked the last change that spans several groups, and might lack "+
 		"earlier changes; stop the member and run pebbledash verify"))
 	n.c.eventually(func() bool {
-		return n.log.count("a bulk delete removed an unexpected set of keys, so this member's data might differ from "+
+		return n.log.count("a large deletion removed an unexpected set of keys, so this member's data might differ from "+
 			"that of other members; compare their hashes (etcdctl endpoint hashkv --cluster)") > 0
 	}, "no bulk delete has met the missing write")
 

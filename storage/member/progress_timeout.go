@@ -66,7 +66,7 @@ func (wp *writePath) askWorkCounter(ctx context.Context) (int64, error) {
 		return 0, err
 	}
 	if len(reply) != 8 {
-		return 0, errors.New("member: the sequencer sent a malformed reply when asked for its progress")
+		return 0, errors.New("member: the leader sent a malformed reply when asked for its progress")
 	}
 	return int64(binary.BigEndian.Uint64(reply)), nil
 }

@@ -84,9 +84,9 @@ func (e relayError) Error() string { return e.err().Error() }
 func toRelayError(err error) error {
 	switch {
 	case errors.Is(err, ErrNotSent):
-		return relayError{failure{class: classNotSent, message: "the detour is broken"}}
+		return relayError{failure{class: classNotSent, message: "the path through other members is broken"}}
 	case errors.Is(err, ErrUnknown):
-		return relayError{failure{class: classUnknown, message: "the detour broke"}}
+		return relayError{failure{class: classUnknown, message: "the path through other members broke"}}
 	}
 	return err
 }

@@ -30,19 +30,19 @@ func (s *Sequencer) Register(reg prometheus.Registerer) {
 			Namespace: "pebbledash", Subsystem: subsystem, Name: name, Help: help,
 		}, func() float64 { return float64(value.Load()) })
 	}
-	gauge("epoch", "This member's epoch (its term as the sequencer). 0 if it is neither the sequencer nor about to become the sequencer.",
+	gauge("epoch", "This member's raft term as the cluster's leader. 0 if it is neither the leader nor about to take over.",
 		func() float64 {
 			epoch, _ := s.Epoch()
 			return float64(epoch)
 		})
-	gauge("is_sequencer", "Whether this member is the sequencer and hands out revisions.",
+	gauge("is_sequencer", "Whether this member is the cluster's leader, and hands out revisions.",
 		func() float64 {
 			if _, begun := s.Epoch(); begun {
 				return 1
 			}
 			return 0
 		})
-	gauge("pending_crossings", "Multi-group requests that are queued or running.",
+	gauge("pending_crossings", "Requests of several raft groups that are queued or running.",
 		func() float64 {
 			s.mu.Lock()
 			defer s.mu.Unlock()
@@ -52,10 +52,10 @@ func (s *Sequencer) Register(reg prometheus.Registerer) {
 			}
 			return float64(n)
 		})
-	counter("begun_total", "Epochs that this member has begun as the sequencer.", &s.counts.begun)
+	counter("begun_total", "Times that this member has become the cluster's leader.", &s.counts.begun)
 	counter("read_points_total", "Requests for a linearizable read point (the equivalent of etcd's read index) that "+
-		"this member has served as the sequencer.", &s.counts.readPoints)
-	counter("crossing_requests_total", "Requests involving more than one raft group that the sequencer has started to "+
+		"this member has served as the leader.", &s.counts.readPoints)
+	counter("crossing_requests_total", "Requests involving more than one raft group that the leader has started to "+
 		"process.", &s.counts.calls)
 	counter("crossing_rounds_total", "Batches of requests that involve more than one raft group.", &s.counts.rounds)
 	auto.NewCounterFunc(prometheus.CounterOpts{

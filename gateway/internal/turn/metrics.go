@@ -12,9 +12,9 @@ func (q *Queue) register() {
 			Namespace: "pebbledash", Subsystem: "turn", Name: name, Help: help, ConstLabels: prometheus.Labels{"queue": q.cfg.Name},
 		}, func() float64 { return float64(value()) })
 	}
-	gauge("running_calls", "Pages, searches and reads of the history that have their turn.", func() int { return len(q.running) })
+	gauge("running_calls", "Pages, searches and reads of the history that are running.", func() int { return len(q.running) })
 	gauge("running_calls_limit", "Limit of running_calls.", func() int { return q.cfg.Turns })
-	gauge("waiting_calls", "Calls that wait for their turn, or for a leader before it.", func() int { return int(q.numWaiting.Load()) })
+	gauge("waiting_calls", "Calls that wait for other calls to end, or for a leader.", func() int { return int(q.numWaiting.Load()) })
 	gauge("waiting_calls_limit", "Limit of waiting_calls.", func() int { return MaxWaiting })
 	if q.cfg.MaxUnsentBytes > 0 {
 		gauge("unsent_bytes", "Memory of the finished answers that wait for their readers.", func() int { return int(q.unsentBytes.Load()) })

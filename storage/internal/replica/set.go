@@ -144,7 +144,7 @@ func (rs *Set) LogMismatch(r *Replica, err error) error {
 	if !errors.Is(err, mvcc.ErrBulkDiffers) {
 		return err
 	}
-	rs.env.Logger.Error("a bulk delete removed an unexpected set of keys, so this member's data might differ from "+
+	rs.env.Logger.Error("a large deletion removed an unexpected set of keys, so this member's data might differ from "+
 		"that of other members; compare their hashes (etcdctl endpoint hashkv --cluster)",
 		"group", r.Name, "error", err)
 	return nil
