@@ -37,7 +37,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: follow
-          image: registry.example.com/pebbledash:v0.4.0
+          image: registry.example.com/pebbledash:v0.5.0
           command: [pebbledash, backup, follow]
           args:
             - --repository=s3://backups/kubernetes-1

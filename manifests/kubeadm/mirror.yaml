@@ -13,7 +13,7 @@ spec:
   containers:
     - name: mirror
       # Only this image runs as root, who can read kubeadm's keys.
-      image: registry.example.com/pebbledash/etcd:v0.4.0
+      image: registry.example.com/pebbledash/etcd:v0.5.0
       imagePullPolicy: IfNotPresent
       # The mirror finds etcd and all certificates by itself.
       command:

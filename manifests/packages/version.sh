@@ -3,7 +3,7 @@
 # version.sh prints the version of the checkout in the current directory.
 #
 # Only an unchanged commit with the tag that version.go names is that release. Any other gets a version such as
-# v0.4.1-dev.20270102151042.g3d5ef93a. It sorts after the release and by the commit's time, because kubeadm and the
+# v0.5.1-dev.20270102151042.g3d5ef93a. It sorts after the release and by the commit's time, because kubeadm and the
 # package managers do not upgrade to a lower version.
 
 set -euo pipefail

@@ -98,7 +98,7 @@ spec:
                     app.kubernetes.io/name: pebbledash
       containers:
         - name: pebbledash
-          image: registry.example.com/pebbledash:v0.4.0
+          image: registry.example.com/pebbledash:v0.5.0
           imagePullPolicy: IfNotPresent
           command: [pebbledash]
           args:

@@ -176,7 +176,7 @@ func newPebbledashLab(t *testing.T, size int) *lab {
 	l := newLab(t, size)
 	l.onAll(l.blocks(kubeadmPage, "The startup probe")[0])
 	l.initCluster(l.blocks(kubeadmPage, "Instead of kubeadm's etcd")[0])
-	l.requirePatched(1, "v0.4.0")
+	l.requirePatched(1, "v0.5.0")
 	return l
 }
 

@@ -105,7 +105,7 @@ func (l *lab) convert() {
 	}
 	for n := 2; n <= l.size; n++ {
 		l.on(n, swap)
-		l.requirePatched(n, "v0.4.0")
+		l.requirePatched(n, "v0.5.0")
 	}
 	l.awaitStore("pebbledash")
 }
@@ -116,22 +116,22 @@ func (l *lab) requirePatched(node int, tag string) {
 
 func (l *lab) upgrade() {
 	l.onAll(l.blocks(kubeadmPage, "The startup probe")[0])
-	l.setImageTag("v0.4.1")
+	l.setImageTag("v0.5.1")
 	l.on(1, "kubectl wait --for=condition=Ready nodes --all --timeout=5m")
 	for n := 1; n <= l.size; n++ {
 		l.on(n, lenientKubeadm+"version="+l.version+"\n"+l.blocks(kubeadmPage, "Upgrade")[min(n-1, 1)])
-		l.requirePatched(n, "v0.4.1")
+		l.requirePatched(n, "v0.5.1")
 	}
 	l.awaitStore("pebbledash")
 }
 
 // downgrade takes the upgrade back.
 func (l *lab) downgrade() {
-	l.setImageTag("v0.4.0")
+	l.setImageTag("v0.5.0")
 	for n := 1; n <= l.size; n++ {
 		old := l.on(n, storePID)
-		l.on(n, "tag=v0.4.0\n"+l.blocks(kubeadmPage, "Back to an older Pebbledash")[0])
-		l.requirePatched(n, "v0.4.0")
+		l.on(n, "tag=v0.5.0\n"+l.blocks(kubeadmPage, "Back to an older Pebbledash")[0])
+		l.requirePatched(n, "v0.5.0")
 		l.on(n, until("[[ ! -e /proc/"+old+" ]] && curl -sfm 2 127.0.0.1:2381/statusz && curl -sfm 2 127.0.0.1:2381/readyz"))
 	}
 }

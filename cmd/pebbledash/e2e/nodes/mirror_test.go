@@ -54,7 +54,7 @@ func TestMirror(t *testing.T) {
 	l.on(1, shell+steps[1])
 
 	l.step("grow")
-	l.onAll(shell + "image=registry.example.com/pebbledash/etcd:v0.4.0 peers=https://10.41.0.1:2380,https://10.41.0.2:2380\n" + steps[2])
+	l.onAll(shell + "image=registry.example.com/pebbledash/etcd:v0.5.0 peers=https://10.41.0.1:2380,https://10.41.0.2:2380\n" + steps[2])
 	for n := 1; n <= l.size; n++ {
 		l.on(n, until(apiServerReady)+fmt.Sprint("kubectl get configmap before; kubectl create configmap last-", n))
 	}

@@ -16,7 +16,7 @@ import (
 
 // release names the newest release. manifests/packages/version.sh reads it, and a test compares the chart and the
 // manifests with it.
-const release = "v0.4.0"
+const release = "v0.5.0"
 
 // unreleased is the version of a build that is not a release, unless the Makefile has given it a more exact one.
 const unreleased = release + "+dev"

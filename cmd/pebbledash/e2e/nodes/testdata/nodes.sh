@@ -207,7 +207,7 @@ up() {
 	# The tags are those of the released chart, of the manual, and of an upgrade.
 	on "$n" bash -ec "for f in /share/images/*.tar; do ctr images import \$f; done
 		for name in pebbledash pebbledash/etcd; do
-			ctr images tag \$(ctr images ls -q | grep ^localhost/\$name:) $registry/\$name:{v0.1.0,v0.4.0,v0.4.1}
+			ctr images tag \$(ctr images ls -q | grep ^localhost/\$name:) $registry/\$name:{v0.4.0,v0.5.0,v0.5.1}
 		done" >/dev/null
 }
 
