@@ -15,6 +15,8 @@ import (
 //
 // The cluster's data is encrypted for the first key of a key file, the data key. Manifests hold no keys or values of
 // the cluster, and are encrypted for all keys of the file. So a writer needs only the public half of the data key.
+//
+// A file may mix post-quantum keys with classic ones (X25519). Keys of another kind than the data key only decrypt.
 type Key struct {
 	identities []age.Identity
 	// recipients begins with the data key.
@@ -77,7 +79,7 @@ func (k *Key) encrypt(u Upload, name string, note []byte) (_ Upload, err error) 
 	if strings.HasPrefix(name, backupsName+"/") {
 		recipients = k.recipients
 	} else if note != nil && len(k.recipients) > 1 {
-		recipients = []age.Recipient{notingRecipient{k.recipients[0], k, note}}
+		recipients = []age.Recipient{notingRecipient{k.recipients[0], k.recipients[1:], note}}
 	}
 	e := &encryptedUpload{Upload: u, ciphertext: newDigester()}
 	if e.plain, err = age.Encrypt(io.MultiWriter(e.ciphertext, u), recipients...); err != nil {
@@ -104,9 +106,9 @@ func (k *Key) decrypt(ciphertext io.Reader) (io.Reader, error) {
 	return age.Decrypt(ciphertext, k.identities...)
 }
 
-// encryptForAll encrypts a short message for all keys of the file.
-func (k *Key) encryptForAll(message []byte) ([]byte, error) {
-	ciphertext, err := age.EncryptReader(bytes.NewReader(message), k.recipients...)
+// encryptMessage encrypts a short message in memory.
+func encryptMessage(message []byte, recipients []age.Recipient) ([]byte, error) {
+	ciphertext, err := age.EncryptReader(bytes.NewReader(message), recipients...)
 	if err != nil {
 		return nil, err
 	}
@@ -116,12 +118,14 @@ func (k *Key) encryptForAll(message []byte) ([]byte, error) {
 // noteStanza is the type of the age stanza that holds a note. It is part of the file format.
 const noteStanza = "pebbledash-note"
 
-// notingRecipient adds a note to the header of an age file. All keys of the key file can decrypt the note, and other
-// readers of the format skip it. A segment's note is the [Mark] of its end, at which a write-only follower resumes.
+// notingRecipient adds an encrypted note to the header of an age file. Other readers of the format skip it. A segment's
+// note is the [Mark] of its end, at which a write-only follower resumes.
 type notingRecipient struct {
 	age.Recipient
-	key  *Key
-	note []byte
+	// noteRecipients can decrypt the note. Each post-quantum key adds 2 KiB to every segment, so the data key is left
+	// out: it can decrypt the segment itself.
+	noteRecipients []age.Recipient
+	note           []byte
 }
 
 // Wrap implements age.Recipient.
@@ -130,7 +134,7 @@ func (r notingRecipient) Wrap(fileKey []byte) ([]*age.Stanza, error) {
 	if err != nil {
 		return nil, err
 	}
-	body, err := r.key.encryptForAll(r.note)
+	body, err := encryptMessage(r.note, r.noteRecipients)
 	return append(stanzas, &age.Stanza{Type: noteStanza, Body: body}), err
 }
 

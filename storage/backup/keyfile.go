@@ -112,9 +112,9 @@ func (k *Key) add(text string) error {
 	return nil
 }
 
-// NewKeyFile returns the content of a new key file.
+// NewKeyFile returns the content of a new key file. The key is post-quantum (ML-KEM-768 with X25519).
 func NewKeyFile() (string, error) {
-	identity, err := age.GenerateX25519Identity()
+	identity, err := age.GenerateHybridIdentity()
 	if err != nil {
 		return "", err
 	}
@@ -124,7 +124,7 @@ func NewKeyFile() (string, error) {
 // NewKeyFiles returns the contents of two new key files for one repository. The writer's file can add and prune
 // backups, but cannot decrypt their data.
 func NewKeyFiles() (complete, writer string, err error) {
-	data, err := age.GenerateX25519Identity()
+	data, err := age.GenerateHybridIdentity()
 	if err != nil {
 		return "", "", err
 	}
@@ -132,6 +132,8 @@ func NewKeyFiles() (complete, writer string, err error) {
 	return formatIdentity(data) + own, fmt.Sprintf("# This file cannot restore backups.\n%s\n%s", data.Recipient(), own), err
 }
 
-func formatIdentity(identity *age.X25519Identity) string {
-	return fmt.Sprintf("# public key: %s\n%s\n", identity.Recipient(), identity)
+func formatIdentity(identity *age.HybridIdentity) string {
+	// age-keygen puts the public key into the comment. That line has 2,000 characters, and the file would be invalid
+	// once an editor or a mail program has wrapped it.
+	return fmt.Sprintf("# key_id: %s\n%s\n", fingerprint(identity.Recipient()), identity)
 }

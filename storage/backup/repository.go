@@ -67,7 +67,8 @@ type label struct {
 const (
 	plainFormat     = 1
 	encryptedFormat = 2
-	maxLabelBytes   = 64 << 10
+	// maxLabelBytes has room for the largest header that age accepts. Each post-quantum key takes 2 KiB.
+	maxLabelBytes = 4 << 20
 )
 
 // MismatchError means that the directory or bucket is not a usable repository, or that the encryption key is wrong.
@@ -218,7 +219,7 @@ func (r *Repository) initialize(ctx context.Context, requireKey bool) error {
 	l := label{Format: plainFormat}
 	if r.key != nil && err == nil {
 		l.Format = encryptedFormat
-		l.KeyCheck, err = r.key.encryptForAll(nil)
+		l.KeyCheck, err = encryptMessage(nil, r.key.recipients)
 	}
 	var content []byte
 	if err == nil {

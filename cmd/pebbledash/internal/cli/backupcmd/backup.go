@@ -28,9 +28,9 @@ S3 credentials come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, a web iden
 
 func newBackupKeygen() *cobra.Command {
 	cmd := subcommand.New("keygen <filename>", "Write a new key for --encryption-key-file")
-	cmd.Long = `Writes a new encryption key (an "age" identity) to a file. The file must not exist yet.
-Keep a copy of the key outside the cluster and the repository: without the key, the backups
-cannot be read.
+	cmd.Long = `Writes a new encryption key (a post-quantum "age" identity) to a file. The file must not
+exist yet. Keep a copy of the key outside the cluster and the repository: without the key, the
+backups cannot be read.
 
 With --writer, it writes a second file for "backup follow", "create" and "prune". That file can
 add and remove backups, but cannot decrypt their data.`
