@@ -90,5 +90,18 @@
 //  9. A cluster that was founded empty replaces no other cluster's line, neither in a restore nor in a prune.
 //  10. [WithScratch] writes nothing to disk that another process can decrypt.
 //
+// # Limitations
+//
+//   - If a backup in a bucket loses its lock and stores its manifest during a Prune, it may be listed but lack files.
+//     Verification reports it, and the backup before it can be restored.
+//   - After an interrupted Prune of a bucket, verification may report a gap among the last few segments that it was
+//     removing. The next Prune completes the work.
+//   - If two writers to a bucket finish at once, and both clocks are behind the newest backup, one backup replaces the
+//     other 1 time in 1,000 (assignID).
+//   - Leases, users, roles and alarms have no revision. A restore takes them from the last segment that ends by the
+//     moment. They are older if the follower was down then, or if those segments were pruned. A lease that was revoked
+//     right after the moment may expire at once.
+//   - A stray file backups/*.json counts as a damaged backup.
+//
 // A [Repository] is safe for concurrent use. A backup in progress ([Creation]) or a [Restore] is not.
 package backup
