@@ -42,5 +42,13 @@
 //  3. Find never returns an expired request.
 //  4. If the database fails, the member continues without it.
 //
+// # Limitations
+//
+//   - A member that was away can copy only the requests of the last hour, or of the shortest retention if that is less.
+//   - The size limit deletes no request that is dated after the member's clock. So the log can exceed it while that
+//     clock is behind.
+//   - If the log reaches its size limit while the clock is ahead, it may lack all requests up to the time that the
+//     clock showed. The remedy is to correct the clock, stop the member, and remove the log.
+//
 // A Log may be used concurrently.
 package auditlog

@@ -75,6 +75,20 @@
 //  5. A version is deleted only by a limit, or to keep the member running. A missing flag, a stop, a pause and a jump
 //     of the clock delete nothing.
 //
+// # Limitations
+//
+//   - If the clock is set back, a time in the repeated period selects either occurrence. The history may then begin
+//     later than it reports, by up to the length of that period.
+//   - After the retention is raised, a time before the old retention may select too late a revision. This happens only
+//     if no newer version had expired yet, for example because compactions lag by a day.
+//   - A size limit can cost much more than a quarter of the history at once. This happens if one request has deleted
+//     that much, if the disk is nearly full, if most keys changed only once in a slot, or if a slot's versions compress
+//     very unequally.
+//   - Sizes are estimates. When a resource gets its own size limit, its earlier versions share files with other
+//     resources. Until they expire they can count as larger than they are, and so be deleted early.
+//   - The bytes of a deleted version can stay in a file until the file's other versions expire. This happens after one
+//     resource's retention is shortened, and at the size limit. A purge erases them.
+//
 // A Store may be used concurrently. Each group has its own [mvcc.Keeper], which only that group's scrubs may use.
 // Several groups may scrub at once.
 package history

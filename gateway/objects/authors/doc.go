@@ -24,5 +24,14 @@
 //  5. The author of a patch is normally marked as exact only if the object's managedFields also confirm the write.
 //     The response alone is not enough, because a no-op patch returns a version that someone else wrote.
 //
+// # Limitations
+//
+//   - A request is not found if it ends more than two minutes after the change. By default, kube-apiserver ends
+//     requests after one minute.
+//   - An event does not say whether a patch changed anything. So if the true event is missing, another user of the same
+//     tool who sent a patch without effect in the same second is shown as the probable author. The same holds for a
+//     repeated scale or delete within two seconds.
+//   - The address is the peer of kube-apiserver's connection. Behind a load balancer it is the balancer's.
+//
 // A Webhook and a Finder may be used concurrently.
 package authors

@@ -21,5 +21,13 @@
 //  2. A read that may have missed versions says so in its header, or fails.
 //  3. Each step of a purge can be repeated after a crash.
 //
+// # Limitations
+//
+//   - A copy remembers 64 gaps, and its history begins after any older one. It remembers 256 absences, and refuses all
+//     times between older ones too.
+//   - After a copy crashes, up to a minute since its last change can become part of the absence.
+//   - A member that carries out a purge late also erases the versions that were current at the purge, if they have
+//     since been replaced and compacted.
+//
 // All methods but History.Close may be called concurrently, but each loop runs only once.
 package retention
