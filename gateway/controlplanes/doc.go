@@ -12,5 +12,9 @@
 //  3. Other writes cannot use up the headroom that a full control plane needs to delete objects, and deletions cannot
 //     use up the headroom for leases (headroom.go).
 //
+// A quota is not exact. Writes in flight at different members can exceed it. So can a put with ignore_value whose key
+// grows at that moment, and writes before a starting member has measured the store. If a control plane is already
+// larger when its quota is set, or when a member starts, the headroom begins at that size.
+//
 // All methods may be called concurrently.
 package controlplanes
