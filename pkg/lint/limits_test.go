@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -45,19 +46,22 @@ func rowsOf(t *testing.T, page, title string) (rows []string) {
 	t.Helper()
 	for paragraph := range strings.SplitSeq(readFile(t, page), "\n\n") {
 		if strings.HasPrefix(paragraph, "| "+title+" |") {
-			rows = append(rows, strings.Split(strings.TrimSpace(paragraph), "\n")[2:]...)
+			lines := strings.Split(strings.TrimSpace(paragraph), "\n")
+			for _, row := range lines[2:] {
+				require.Equal(t, strings.Count(lines[0], "|"), strings.Count(row, "|"), row)
+				rows = append(rows, row)
+			}
 		}
 	}
 	require.NotEmpty(t, rows, page)
 	return rows
 }
 
-// TestLimitsPage checks that the metrics and flags named in docs/limits.md exist.
+// TestLimitsPage checks that the metrics and flags in the tables of docs/limits.md and docs/overload.md exist.
 func TestLimitsPage(t *testing.T) {
 	_, program := sources(t)
 	metrics := readFile(t, "docs/metrics.md")
-	for _, row := range rowsOf(t, "docs/limits.md", "what") {
-		require.Len(t, strings.Split(strings.Trim(row, "|"), "|"), 5, row)
+	for _, row := range slices.Concat(rowsOf(t, "docs/limits.md", "what"), rowsOf(t, "docs/overload.md", "what")) {
 		for _, name := range regexp.MustCompile("`([^`]+)`").FindAllStringSubmatch(row, -1) {
 			switch name := name[1]; {
 			case strings.HasPrefix(name, "--"):
@@ -72,9 +76,15 @@ func TestLimitsPage(t *testing.T) {
 // TestEvidence checks that testdata/evidence.txt names an existing test for each bound, wait and probe of the manual.
 func TestEvidence(t *testing.T) {
 	var claimed, shown []string
-	for page, title := range map[string]string{"docs/limits.md": "what", "docs/operations/waits.md": "what", "docs/http.md": "the member"} {
-		for _, row := range rowsOf(t, page, title) {
-			claimed = append(claimed, page+": "+strings.TrimSpace(strings.Split(row, "|")[1]))
+	for _, table := range []struct{ page, title string }{
+		{"docs/limits.md", "what"},
+		{"docs/limits.md", "event"},
+		{"docs/overload.md", "what"},
+		{"docs/architecture.md", "event"},
+		{"docs/http.md", "the member"},
+	} {
+		for _, row := range rowsOf(t, table.page, table.title) {
+			claimed = append(claimed, table.page+": "+strings.TrimSpace(strings.Split(row, "|")[1]))
 		}
 	}
 	tests, _ := sources(t)

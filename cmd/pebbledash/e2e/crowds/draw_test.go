@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/rows"
 )
 
-// An exclusion is a combination that no draw has, because the product cannot hold it. docs/limits.md must state it.
+// An exclusion is a combination that no draw has, because the product cannot hold it. docs/overload.md must state it.
 type exclusion struct {
 	name    string
 	reason  string

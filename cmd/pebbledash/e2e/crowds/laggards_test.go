@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// The cluster goes at the pace of a quorum. So two things cannot be held, and docs/limits.md states them:
+// The cluster goes at the pace of a quorum. So two things cannot be held, and docs/overload.md states them:
 //
 //  1. A laggard is a member whose disks are slower than those of a quorum, or hang while a quorum works. It falls behind,
 //     and its own clients wait. So the bystander does not call it. It must still keep its memory limit, and recover.
