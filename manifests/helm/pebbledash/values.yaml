@@ -26,7 +26,7 @@ storage:
   # Writes are refused above this size of the data (--quota-backend-bytes). Keep it well below size.
   quotaBytes: 8589934592
 
-# Resources of each member. See docs/sizing.md. The caches follow the memory limit.
+# Resources of each member. See docs/install.md. The caches follow the memory limit.
 resources:
   requests: {cpu: "1", memory: 2Gi}
   limits: {memory: 4Gi}

@@ -67,7 +67,7 @@ func readCases(t *testing.T) map[string][]block {
 		require.NotEmpty(t, files)
 		for _, file := range files {
 			name := strings.TrimSuffix(filepath.Base(file), ".md")
-			if name != "waits" && name != "start" { // These pages have no commands.
+			if name != "start" { // This page has no commands.
 				add(name, file, folder == docs)
 			}
 		}
