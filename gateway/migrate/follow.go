@@ -76,8 +76,9 @@ func (m *migration) linger(ctx context.Context, since time.Time) {
 	_ = clock.Sleep(ctx, m.cfg.Clock, m.cfg.session.batchInterval-m.cfg.Clock.Since(since)) // The next call notices if ctx has ended.
 }
 
-// errSilentWatch means that the source has changes, but its watch sends nothing.
-const errSilentWatch = transientError("the source's watch has stopped")
+// errSilentWatch means that the source has changes, but its watch sends nothing. grpc-proxy can join a new watch to one that a
+// compaction has ended, for as long as the client of that one seems connected.
+const errSilentWatch = transientError("the source's watch has stopped; if the source is etcd's grpc-proxy, restart the proxy")
 
 // poll asks the source for its revision, and checks that it continues the destination's data, and that the watch keeps up.
 // It gives up soon on a source that is silent, because the spool may hold its last changes.

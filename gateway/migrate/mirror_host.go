@@ -112,6 +112,10 @@ func (s *Mirror) sawSettings(ctx context.Context, m *migration, now settings) {
 	if now.err != nil {
 		s.failures.Add(1)
 	}
+	// The source was restored, but continues the copy. With the old index, the next start would suspect another restore.
+	if s.session.currentMarks().RaftIndex < s.dir.notes().Marks.RaftIndex {
+		s.notePosition()
+	}
 	if warning := now.warning(); warning != "" {
 		s.logOnce("the mirror follows its source, but something is wrong", errors.New(warning))
 	}

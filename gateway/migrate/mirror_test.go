@@ -63,6 +63,17 @@ func TestMirrorLeavesRoom(t *testing.T) {
 	require.ErrorContains(t, room.add(t.Context(), paceBytes, math.MaxInt64/2), "free on the disk")
 }
 
+func TestShorterLogIsNotedAtOnce(t *testing.T) {
+	dir := t.TempDir()
+	s := openTestMirror(t, dir)
+	s.session.marks.RaftIndex = 100
+	s.notePosition()
+	s.session.marks.RaftIndex = 7
+	s.sawSettings(t.Context(), nil, settings{})
+	require.NoError(t, s.Close())
+	require.Equal(t, uint64(7), openTestMirror(t, dir).session.marks.RaftIndex)
+}
+
 func TestErrorsMakeMirrorWaitLonger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := openTestMirror(t, t.TempDir(), "http://source:2379")

@@ -121,6 +121,15 @@ func (p *Proxy) Cut() {
 	})
 }
 
+// CutSilent closes the connections that are silent, as TCP's keepalive would do in the end.
+func (p *Proxy) CutSilent() {
+	p.eachOpen(func(c *conn) {
+		if c.isSilent.Load() {
+			c.close()
+		}
+	})
+}
+
 // Silence makes the open connections lose all data for ever. Neither side is told, not even if the other one closes.
 func (p *Proxy) Silence() { p.eachOpen(func(c *conn) { c.isSilent.Store(true) }) }
 

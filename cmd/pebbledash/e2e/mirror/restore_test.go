@@ -121,6 +121,12 @@ func (p *play) restore(in incident) (check func()) {
 		p.write(3)
 		s.compact(p.timeline().last)
 	}
+	if s.hasProxy {
+		// grpc-proxy keeps the watch of a silent client, even if the restore has ended it, and joins all new watches to it.
+		for _, l := range s.links {
+			l.CutSilent()
+		}
+	}
 	end()
 	return func() {
 		if !in.isHasty {

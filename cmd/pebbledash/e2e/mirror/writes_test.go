@@ -107,6 +107,7 @@ func (p *play) writeOnce() {
 	case k < 87:
 		p.source.do(func(ctx context.Context) error { return errorOf(c.Revoke(ctx, recent)) })
 		p.source.grant(recent, 3601+p.rng.Int64N(1000))
+		p.lastLease = max(p.lastLease, recent)
 	case k < 90:
 		p.source.do(func(ctx context.Context) error { return errorOf(c.Revoke(ctx, recent)) })
 	case k < 91:
