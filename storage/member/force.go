@@ -91,8 +91,10 @@ func (m *Member) forceNewCluster(ctx context.Context, isFlag bool) (former []uin
 		}
 	}
 	m.cfg.Logger.Warn("this member is now the only member of its cluster; " +
-		"remove --force-new-cluster before the next start; " +
 		"before you start a former member, move its data directory away and add it to the cluster again")
+	if isFlag {
+		m.cfg.Logger.Warn("remove --force-new-cluster before the next start")
+	}
 	return slices.Concat(others...), nil
 }
 

@@ -3,6 +3,7 @@ package member_test
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"path/filepath"
 	"slices"
@@ -425,5 +426,9 @@ func testRecoverRequest(t *testing.T) {
 	c.all[2].kill()
 	m.await("the quorum is not lost", func() bool { return m.awaitReady().CheckQuorumLost(t.Context()) == nil })
 	m.stop()
+	log := &failureLog{}
+	m.cfg.Logger = slog.New(slog.NewTextHandler(log, nil))
 	require.Equal(t, 1, request())
+	m.stop()
+	require.NotContains(t, strings.Join(log.lines, ""), "--force-new-cluster", "the operator has set no flag")
 }
