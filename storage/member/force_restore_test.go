@@ -246,8 +246,8 @@ func TestForceNewClusterWithReplacedDecision(t *testing.T) {
 			}})
 			n.c.open(n)
 			defer n.close()
-			require.Equal(t, 1, n.log.count("cannot verify that this member has all parts of the last multi-group "+
-				"transaction: the transaction's revision has been compacted"))
+			require.Equal(t, 1, n.log.count("cannot verify that this member has all parts of the last change that spans "+
+				"several raft groups: its revision has been compacted"))
 		})
 	})
 }
