@@ -10,6 +10,8 @@ const (
 	defaultMaxAge = 25 * time.Hour
 	// maxFollowGap is how long "backup follow" may go without fetching before it counts as late.
 	maxFollowGap = 5 * time.Minute
+
+	backupAdvice = `Check your backup job, or set one up with "pebbledash backup".`
 )
 
 // Rehearsal describes the trial restores of a backup repository. Both times may be zero.
@@ -90,7 +92,7 @@ func (c *Cluster) checkBackups(now time.Time) []Finding {
 	maxAge := defaultMaxAge
 	f := Finding{
 		Level: Warn, Summary: "No member has served a backup or a snapshot for " + FormatDuration(age) + ".",
-		Advice: "Check your backup job, or set one up with \"pebbledash backup\".",
+		Advice: backupAdvice,
 	}
 	if isFollowLast {
 		maxAge = maxFollowGap

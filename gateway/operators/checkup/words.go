@@ -9,8 +9,12 @@ import (
 // AdminOnlyAdvice is the advice of a finding whose details are hidden.
 const AdminOnlyAdvice = "Only administrators see the details."
 
-// AllIsWell returns the text for a cluster without findings.
-func AllIsWell() Finding {
+// AllIsWell returns the text for a cluster without findings. lastBackup is zero if no member knows of a backup.
+func AllIsWell(lastBackup time.Time) Finding {
+	if lastBackup.IsZero() {
+		// This is no finding yet, because a daily backup may have run just before the members restarted.
+		return Finding{Summary: "The members are well, but none has served a backup since its start.", Advice: backupAdvice}
+	}
 	return Finding{Summary: "All is well.", Advice: "Every member is ready and up to date. Disks, certificates and clocks are in order, and there is no alarm."}
 }
 

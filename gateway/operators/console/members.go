@@ -49,7 +49,7 @@ func findings(c *checkup.Cluster, isAdmin bool) (all []finding) {
 		all = append(all, finding{string(f.Level), f.Headline(), f.Advice})
 	}
 	if len(all) == 0 {
-		well := checkup.AllIsWell()
+		well := checkup.AllIsWell(c.LastBackup)
 		return []finding{{"good", well.Summary, well.Advice}}
 	}
 	return all

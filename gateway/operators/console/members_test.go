@@ -2,6 +2,7 @@ package console
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -9,7 +10,8 @@ import (
 )
 
 func TestFindings(t *testing.T) {
-	require.Equal(t, "All is well.", findings(&checkup.Cluster{}, true)[0].Summary)
+	require.Equal(t, "All is well.", findings(&checkup.Cluster{LastBackup: time.Unix(1, 0)}, true)[0].Summary)
+	require.Contains(t, findings(&checkup.Cluster{}, true)[0].Summary, "none has served a backup")
 	full := checkup.Finding{Level: checkup.Bad, Topic: checkup.TopicDisk, Members: []string{"m1", "m2"}, Summary: "Full.", Advice: "Enlarge it."}
 	require.Equal(t, []finding{{"bad", "m1, m2: Full.", "Enlarge it."}}, findings(&checkup.Cluster{Findings: []checkup.Finding{full}}, true))
 

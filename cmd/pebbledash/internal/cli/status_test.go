@@ -33,7 +33,7 @@ func TestStatusWhileMembersFail(t *testing.T) {
 	c := server.RunCluster(t, server.Config{Binary: server.PebbledashOnly(t).Path, Args: []string{"--control-plane-quota-bytes=8Mi"}}, 3)
 	at := c[0].Endpoint()
 	require.Regexp(t, `(?s)m1 .* ready .*m3 .* ready .*store: .* of 2.0 GiB.*control plane /registry: .* of 8.0 MiB.*`+
-		`held writes: .*last backup: +none seen.*Any one member may be stopped`, statusAt(t, 0, at, "--wait"))
+		`held writes: .*last backup: +none seen.*none has served a backup.*Any one member may be stopped`, statusAt(t, 0, at, "--wait"))
 
 	require.NoError(t, c[2].Kill())
 	require.Regexp(t, "stop no member: .*m3: no", statusAt(t, exitFailed, at, "--wait=0"))

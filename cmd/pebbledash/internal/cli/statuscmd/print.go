@@ -166,9 +166,9 @@ func (s screen) conclusion() string {
 	if !s.IsReady {
 		return "Not ready, so stop no member: " + strings.Join(s.WaitsFor, "; ") + "."
 	}
-	text := checkup.AllIsWell().Summary
-	if s.NeedsAttention || s.IsBasic {
-		text = "Every member is ready."
+	text := "Every member is ready."
+	if !s.NeedsAttention && !s.IsBasic && s.Backup != nil {
+		text = checkup.AllIsWell(s.Backup.Last).Summary
 	}
 	switch {
 	case s.Mirror != nil:
