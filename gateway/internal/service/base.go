@@ -12,6 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/users"
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/throttle"
 )
 
 // Position is the part of the store that response headers describe.
@@ -20,7 +21,7 @@ type Position interface {
 	Term() uint64
 }
 
-// Base holds what all services need. Its fields do not change once the server runs.
+// Base holds what all services need. Its exported fields do not change once the server runs.
 type Base struct {
 	Position  Position
 	Users     *users.Authority
@@ -35,6 +36,8 @@ type Base struct {
 	Reserve func(ctx context.Context, bytes int) (release func(), err error)
 	// Lend returns a context from whose evaluate.Memory a long copy may borrow. The caller must call release afterwards.
 	Lend func(ctx context.Context) (_ context.Context, release func())
+
+	copyFailures throttle.Throttle
 }
 
 // A CopyGuard returns the check to run before each chunk of a backup or snapshot is sent.
@@ -97,6 +100,14 @@ func (s *Base) StreamFailed(ctx context.Context, err error, failures interface{ 
 	}
 	s.Log.Warn("a watch or lease keep-alive stream failed", slog.Any("error", err))
 	failures.Inc()
+}
+
+// CopyFailed logs that a backup or a snapshot was not sent. It throttles its lines, because a crowd of clients may fail at once.
+func (s *Base) CopyFailed(kind string, progress slog.Attr, err error) {
+	if skipped, ok := s.copyFailures.Allow(s.Clock.Now()); ok {
+		s.Log.Warn("cannot send a copy of the store to a client",
+			slog.String("kind", kind), progress, slog.Any("error", err), slog.Int("suppressed", skipped))
+	}
 }
 
 // ChangesBytes is the memory that a call claims to stream changes.

@@ -69,7 +69,7 @@ func (s *Server) Create(stream backupStream) error {
 	b := &backupSender{stream: stream, buf: make([]byte, backupChunkBytes)}
 	err = s.backup(by, b)
 	if err != nil {
-		s.Log.Warn("cannot send a backup to a client", slog.Int64("bytes_sent", b.sent), slog.Any("error", err))
+		s.CopyFailed("backup", slog.Int64("bytes_sent", b.sent), err)
 		return rpcerr.ToGRPC(err)
 	}
 	s.Log.Info("sent a backup to a client", slog.Int64("revision", b.Revision), slog.Int("files", len(b.Files)),

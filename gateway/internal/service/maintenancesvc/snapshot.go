@@ -46,7 +46,7 @@ func (s *Server) Snapshot(_ *pb.SnapshotRequest, stream grpc.ServerStreamingServ
 		err = errors.New("the number of bytes sent differs from the snapshot's size")
 	}
 	if err != nil {
-		s.Log.Warn("cannot send a snapshot to a client", slog.Int64("bytes_left", out.left), slog.Any("error", err))
+		s.CopyFailed("snapshot", slog.Int64("bytes_left", out.left), err)
 		return rpcerr.ToGRPC(err)
 	}
 	s.Log.Info("sent a snapshot to a client", "took", s.Clock.Since(start))
