@@ -16,9 +16,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
-// errOldMember means that the server lacks the Changes RPC. The error's code is Unavailable, so that dial.First tries
+// errNoChangesRPC means that the server lacks the Changes RPC. The error's code is Unavailable, so that dial.First tries
 // the next endpoint.
-var errOldMember = status.Error(codes.Unavailable, "the server does not support \"backup follow\", and is probably etcd")
+var errNoChangesRPC = status.Error(codes.Unavailable, "the server does not support \"backup follow\", and is probably etcd")
 
 // isDiverged reports whether err means that the backed-up revisions are not part of the cluster's past. This happens,
 // for example, after the cluster is restored.
@@ -39,7 +39,7 @@ func startChanges(ctx context.Context, client backuppb.BackupClient, r *backuppb
 	}
 	first, err := stream.Recv()
 	if status.Code(err) == codes.Unimplemented {
-		err = errOldMember
+		err = errNoChangesRPC
 	}
 	return stream, first, err
 }
@@ -131,7 +131,7 @@ func Behind(ctx context.Context, cfg dial.Config, m *backup.Manifest) (behind ti
 			behind = changes.head.Lag.Behind
 			changes.close()
 		}
-		if isDiverged(err) || errors.Is(err, errOldMember) {
+		if isDiverged(err) || errors.Is(err, errNoChangesRPC) {
 			return nil
 		}
 		return err
