@@ -43,9 +43,9 @@ func TestPlan(t *testing.T) {
 
 	for _, bad := range []string{
 		"-disks=ssd", "-disks=0iops", "-disks=5", "-values=1MB", "-values=", "-loads=calm", "-cells=nothing", "-cells=(",
-		"-stores=old", "-bin=etcd=/other", "-bin=/path", "-measure=0s", "-members=-1", "-parallel=0", "sd",
+		"-stores=old", "-bin=etcd=/other", "-bin=/path", "-measure=0s", "-members=-1", "-parallel=0", "sd", "-name=a", "-save=results -name=../a",
 	} {
-		_, err := parsePlan([]string{"-bin=etcd=/etcd", bad}, io.Discard)
+		_, err := parsePlan(strings.Fields("-bin=etcd=/etcd "+bad), io.Discard)
 		require.Error(t, err, bad)
 	}
 }

@@ -101,6 +101,9 @@ func parsePlan(args []string, help io.Writer) (*plan, error) {
 	if flags.NArg() > 0 {
 		return nil, fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	}
+	if p.name != "" && (p.save == "" || p.name != filepath.Base(p.name)) {
+		return nil, fmt.Errorf("-name=%s requires -save, and must be the name of a file, not a path", p.name)
+	}
 	if err := errors.Join(p.addSplitStore(), p.addEarlierStore(*before)); err != nil {
 		return nil, err
 	}
