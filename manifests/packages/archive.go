@@ -32,15 +32,16 @@ func (r *release) writeArchive(p *program) error {
 		}
 		t.file(folder+"/pebbledash.1", p.manual, 0o644)
 		t.folder(folder+"/systemd", 0o755, 0)
-		for _, name := range []string{"pebbledash@.service", "pebbledash.sysusers", "m1.env", "m2.env", "m3.env", "README.md"} {
+		for _, name := range []string{"pebbledash@.service", "pebbledash.sysusers", "README.md"} {
 			t.copy(folder+"/systemd/"+name, filepath.Join(r.root, "manifests/systemd", name), 0o644)
 		}
-		for _, file := range []string{"backup/pebbledash-backup.service", "backup/backup.env", "mirror/pebbledash-mirror.service", "mirror/mirror.env"} {
+		services := []string{"backup/pebbledash-backup.service", "mirror/pebbledash-mirror.service", "mirror/mirror.env"}
+		for _, file := range slices.Concat(exampleSettings, services) {
 			t.copy(folder+"/systemd/"+filepath.Base(file), filepath.Join(r.root, "manifests", file), 0o644)
 		}
 		t.folder(folder+"/monitoring", 0o755, 0)
-		for _, name := range []string{"prometheus.yaml", "rules.yaml", "dashboard.json"} {
-			t.copy(folder+"/monitoring/"+name, filepath.Join(r.root, "manifests/monitoring", name), 0o644)
+		for _, file := range monitoringFiles {
+			t.copy(folder+"/"+file, filepath.Join(r.root, "manifests", file), 0o644)
 		}
 		return errors.Join(t.err, t.Close(), z.Close())
 	})

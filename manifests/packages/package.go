@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/goreleaser/nfpm/v2"
@@ -30,6 +31,12 @@ const plugin = "kubectl-pebbledash"
 
 //go:embed files/pebbledash.env
 var envFile []byte
+
+// docs/production.md takes these files of manifests/ from a package or an archive.
+var (
+	exampleSettings = []string{"systemd/m1.env", "systemd/m2.env", "systemd/m3.env", "backup/backup.env"}
+	monitoringFiles = []string{"monitoring/prometheus.yaml", "monitoring/rules.yaml", "monitoring/dashboard.json"}
+)
 
 // packageFile describes one file in a .deb or .rpm package.
 type packageFile struct {
@@ -140,11 +147,7 @@ func (r *release) contents(p *program) (files.Contents, error) {
 		{path: "/" + licensesPath, mode: 0o644, content: p.licenses},
 		{path: "/usr/share/doc/pebbledash/CHANGELOG.md", mode: 0o644, source: filepath.Join(r.root, "CHANGELOG.md")},
 	}
-	// docs/production.md takes these files from the package.
-	for _, file := range []string{
-		"systemd/m1.env", "systemd/m2.env", "systemd/m3.env", "backup/backup.env",
-		"monitoring/prometheus.yaml", "monitoring/rules.yaml", "monitoring/dashboard.json",
-	} {
+	for _, file := range slices.Concat(exampleSettings, monitoringFiles) {
 		all = append(all, packageFile{path: "/usr/share/pebbledash/" + filepath.Base(file), mode: 0o644, source: filepath.Join(r.root, "manifests", file)})
 	}
 	var contents files.Contents
