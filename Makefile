@@ -46,7 +46,7 @@ help:
 # announce warns of a long build, if Go's cache lacks many packages. Its arguments are variables, and arguments of go build.
 define announce
 	@stale=$$(CGO_ENABLED=1 $(1) go list -buildvcs=false -deps -f '{{if .Stale}}x{{end}}' $(2) | wc -l); ((stale < 200)) || \
-		echo Compiling $$stale packages. A first build of about 1,400 takes 3 to 6 minutes on two cores.
+		echo Compiling $$stale packages. A first build of about 1,400 takes 3 to 7 minutes on two cores.
 endef
 
 # compile builds bin/pebbledash. Its arguments are variables, flags of go build, and flags of the linker.
