@@ -547,7 +547,8 @@ func (s *session) snapshot(ctx context.Context, m *member) error {
 	if s.target != server.Pebbledash {
 		return nil
 	}
-	if out, err := exec.CommandContext(ctx, s.program, "snapshot", "status", path).CombinedOutput(); err != nil {
+	// The file is complete, so its check must outlive the member.
+	if out, err := exec.CommandContext(context.WithoutCancel(ctx), s.program, "snapshot", "status", path).CombinedOutput(); err != nil {
 		s.Violation("cannot read a complete snapshot: %v: %s", err, out)
 	}
 	return nil
