@@ -10,6 +10,10 @@
 // frames, starts the calls that are complete, and sends the immediate answers in one write. A header field is parsed
 // once, when it enters the connection's HPACK table, and calls with the same fields share the result.
 //
+// So a member needs 0.6 to 0.7 of the CPU that it needs with grpc-go: 77 µs instead of 130 for a transaction of 1 KiB
+// from 64 clients, and 610 µs instead of 875 at 100 writes a second. Commit c1c3d6b92 has both servers. For these
+// figures a single member ran with each, and both were loaded at the same time.
+//
 //	socket ── input ──> frames ──> calls ──> handlers
 //	                    receive.go  call_start.go  call.go, stream.go
 //	socket <── output <── frames <── queues <── answers
