@@ -80,7 +80,7 @@ func TestUnhealthyCluster(t *testing.T) {
 	b.waitForText("m3: The member is down")
 	b.waitForText("not connected")
 	b.do(chromedp.WaitVisible(chromedp.CSS(`[data-cell=disk] .bad`)))
-	b.requireAbsent("members are well")
+	b.requireAbsent("All is well", "members are well")
 	b.checkPage("sick")
 
 	// The findings end with their causes.

@@ -72,7 +72,7 @@ func TestOverviewOfAllMembers(t *testing.T) {
 	await(">continuous<")
 
 	require.NoError(t, last.Kill())
-	require.NotContains(t, await("m3: The member is down"), "members are well")
+	require.NotContains(t, await("m3: The member is down"), "All is well")
 }
 
 // The console must show a warning while its member has no quorum. So must the pages that the browser script loads.
