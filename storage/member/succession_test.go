@@ -380,4 +380,37 @@ func testSecondRestore(t *testing.T) {
 	restoreOn(s.all[1], "second")
 	s.pause(25 * time.Hour)
 	restoreOn(s.all[2], "")
+	for _, m := range s.all {
+		_, err := s.run(m, command{isJoining: m != s.all[1], id: "second"})
+		require.ErrorIs(t, err, member.ErrRepeated)
+	}
+}
+
+// A chart that is rolled back runs the command of an earlier restore. Here a power cut has interrupted the last one.
+func TestEarlierRestoreIsNotRepeated(t *testing.T) { simulate(t, testEarlierRestoreIsNotRepeated) }
+
+func testEarlierRestoreIsNotRepeated(t *testing.T) {
+	s := newSuccession(t, 1, nil)
+	m := s.all[0]
+	m.kill()
+	s.mustRun(m, command{id: "first"})
+	s.mustRun(m, command{id: "second"})
+	old := m.disk.Load()
+	for n, isCut := 1, true; isCut; n += 3 {
+		m.disk.Store(old)
+		m.kill() // This copies the disk.
+		var err error
+		isCut, err = s.run(m, command{id: "third", cutAt: n})
+		require.NoError(t, err)
+		require.True(t, isCut || n > 20, "the power was hardly cut")
+		if _, err := s.run(m, command{id: "third"}); err != nil {
+			require.ErrorIs(t, err, member.ErrRepeated)
+		}
+		for _, id := range []string{"first", "second"} {
+			_, err := s.run(m, command{id: id})
+			require.ErrorIs(t, err, member.ErrRepeated, "the %s restore, after a cut at step %d", id, n)
+		}
+	}
+	s.start(m)
+	s.requireRestored()
 }

@@ -21,7 +21,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// ErrRepeated means that a directory already belongs to the restore that was asked for.
+// ErrRepeated means that a directory already belongs to the restore that was asked for, or to a later one.
 var ErrRepeated = errors.New("nothing was changed")
 
 // repeatWindow is how long a restore without an ID counts as a repetition of the last one.
@@ -99,7 +99,11 @@ func (s *Succession) survey() error {
 
 func (s *Succession) check(ctx context.Context) error {
 	f := &s.facts
-	if s.isRepeated() {
+	replaced, err := s.dir.EarlierRestores()
+	if err != nil {
+		return err
+	}
+	if s.isRepeated(replaced) {
 		return fmt.Errorf("%w: %s already belongs to the cluster that was restored at %s, so start the member; to give up that "+
 			"cluster too, repeat the commands of all members with a new --id", ErrRepeated, f.Path, time.Unix(0, f.Origin.Value.RestoredAt).UTC().Format(time.RFC3339))
 	}
@@ -114,7 +118,7 @@ func (s *Succession) check(ctx context.Context) error {
 	if s.cfg.IsJoining && len(peers) == 0 {
 		return errors.New("neither the flags nor the data directory name another member: give the restored member's peer URL, as in --peers=https://10.0.0.1:2380")
 	}
-	err := startup.CheckNoRival(s.cfg.Client.Ask(ctx, peers, false, nil), func(c identity.Cluster) bool { return !s.cfg.IsJoining || !s.joiner.Awaits(c) })
+	err = startup.CheckNoRival(s.cfg.Client.Ask(ctx, peers, false, nil), func(c identity.Cluster) bool { return !s.cfg.IsJoining || !s.joiner.Awaits(c) })
 	if err != nil {
 		return fmt.Errorf("%w: to give up that cluster, stop all its members first; if it is the restored one, use --join, with the same --id; "+
 			"a single member without data repairs itself", err)
@@ -122,8 +126,9 @@ func (s *Succession) check(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// isRepeated reports whether the directory has the result of the same restore.
-func (s *Succession) isRepeated() bool {
+// isRepeated reports whether the directory has the result of the same restore, or of a later one. A chart that is rolled back
+// asks for one of the restores that were replaced.
+func (s *Succession) isRepeated(replaced []string) bool {
 	f := &s.facts
 	origin := f.Origin.Value
 	switch v := f.Verdict(); {
@@ -132,13 +137,18 @@ func (s *Succession) isRepeated() bool {
 	case s.cfg.IsJoining && !f.Identity.Joined && f.Arrival == 0:
 		return false // The member was restored by mistake, besides another, and has never served.
 	case s.cfg.ID != "":
-		return s.cfg.ID == origin.RestoreID
+		return s.cfg.ID == origin.RestoreID || slices.Contains(replaced, s.cfg.ID)
 	}
 	return s.cfg.Now.Sub(time.Unix(0, origin.RestoredAt)) < repeatWindow
 }
 
 // setAside moves the old files away. The member cannot start until the caller has replaced the file REPAIR.
 func (s *Succession) setAside() (err error) {
+	if id := s.facts.Origin.Value.RestoreID; id != "" {
+		if err := s.dir.AddEarlierRestore(id); err != nil {
+			return err
+		}
+	}
 	v := &datadir.Verdict{
 		Harm: datadir.Salvaging, Cause: "pebbledash restore was interrupted", HasStrayWrites: true, Peers: s.joiner.Peers, ClusterID: s.joiner.ClusterID,
 	}

@@ -19,6 +19,7 @@
 //	verdict.go      the file REPAIR, and DamageError
 //	versionfile.go  the file VERSION
 //	origin.go       the file ORIGIN
+//	restores.go     the file RESTORES
 //	raise.go        the file RAISE
 //	forced.go       the file FORCED
 //	peers.go        the files PEERS and SEEN
@@ -27,7 +28,7 @@
 //	logowner.go     the files OWNER, STORE and DATADIR in --wal-dir
 //	logcopy.go      a raft log that was copied to --wal-dir
 //	concerns.go     temporary volumes, and file systems without hard links
-//	checkedjson.go  the checksum of the files ORIGIN and REPAIR
+//	checkedjson.go  the checksum of the files ORIGIN, RESTORES and REPAIR
 //	permissions.go  file modes and owners
 //
 // # A member's files
@@ -45,6 +46,7 @@
 //	ARRIVAL         since when the member has served at its present place (a repair elsewhere needs "members repair")
 //	PEERS           the others' peer URLs (the flags stand in)
 //	REPAIR          why the member needs a repair, and recent repairs (a rollback; without peers all files are checked)
+//	RESTORES        the IDs of restores that a later one has replaced (a restore is refused until the file is deleted)
 //	PURGED          the last finished purge (purges are repeated)
 //	RAISE           the cluster must raise its revision before it serves (the start is refused until the file is emptied)
 //	FORCED          empty; the last start had --force-new-cluster

@@ -25,6 +25,8 @@ const (
 	movingName  = "MOVING"
 	PurgedName  = "PURGED"
 
+	restoresName = "RESTORES"
+
 	StateName        = "state"
 	LogFilesName     = "raft"
 	TempLogFilesName = "raft.tmp"
@@ -79,7 +81,7 @@ func namesOf(roles role) (names []string) {
 		names []string
 	}{
 		{storeDir, []string{StateName, LogFilesName, logName, HistoryName, HistoryName + history.DamagedSuffix, CheckpointsName}},
-		{keeper, []string{repairName, walDirName, DamagedName, StrayName}},
+		{keeper, []string{repairName, restoresName, walDirName, DamagedName, StrayName}},
 		{transient, []string{tempName, lockName, holderName, TempLogFilesName}},
 		{bystander, []string{snapName, walName, signpostName, LostAndFound, FixturesName, RequestName}},
 		{storeFile, []string{originName, raiseName, forcedName, peersName, PurgedName, arrivalName, seenName, markName, startedName, versionName}},

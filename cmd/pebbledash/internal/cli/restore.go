@@ -49,7 +49,7 @@ ETCD_ variables that include ETCD_DATA_DIR. Run it as root, or as the member's u
 	var f restoreFlags
 	fs := cmd.Flags()
 	fs.BoolVar(&f.isJoining, "join", false, "Only set this member's data aside. At its next start it joins the restored member.")
-	fs.StringVar(&f.id, "id", "", "Name of this restore, the same for all members. A member that belongs to it is not changed. "+
+	fs.StringVar(&f.id, "id", "", "Name of this restore, the same for all members. A member that belongs to it, or did before a later restore, is not changed. "+
 		"Without the flag, a member that was restored within a day is not changed, and the command fails.")
 	fs.StringVar(&f.name, "name", "", "Name of the member, if this machine has several.")
 	fs.StringVar(&f.on, "on", "", "Name of the member to restore. For all others the command acts as with --join.")
