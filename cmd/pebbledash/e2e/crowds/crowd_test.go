@@ -220,9 +220,11 @@ func (pop *population) startCompactor(ctx context.Context, r *recorder) error {
 		}
 		members = append(members, pb.NewKVClient(conn))
 	}
+	// The first revision is read before the crowds come, which can starve this process for a whole interval.
+	revision := pop.compact(ctx, members[0], 0, r)
 	go func() {
-		var revision int64
-		for round := 0; ctx.Err() == nil; round++ {
+		sleep(ctx, interval)
+		for round := 1; ctx.Err() == nil; round++ {
 			timed, cancel := context.WithTimeout(ctx, interval)
 			revision = pop.compact(timed, members[round%len(members)], revision, r)
 			<-timed.Done()
