@@ -1,7 +1,6 @@
 package leadership
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -189,7 +188,7 @@ func (ho *Handover) ServeLeaving(ctx context.Context, id uint64) error {
 	}
 }
 
-// Successor picks another voter to take over as the sequencer. It prefers the voter that lags least in core. It returns
+// Successor picks another voter to take over as the sequencer. It prefers the voter that lags least. It returns
 // 0 if no voter is ready, or if too few are reachable to hold an election.
 func (ho *Handover) Successor(ctx context.Context) uint64 {
 	if !ho.network.CanElect() {
@@ -230,7 +229,7 @@ func (ho *Handover) Successor(ctx context.Context) uint64 {
 	return 0
 }
 
-// Candidates returns the other reachable voters, in descending order of their match index in core.
+// Candidates returns the other reachable voters, in ascending order of their lag in the groups that this member leads.
 // REQUIRES: this member leads core.
 func (ho *Handover) Candidates(ctx context.Context) []uint64 {
 	ids := ho.replicas.Core.Replicas().Without(ho.env.ID.MemberID).Voters
@@ -239,12 +238,21 @@ func (ho *Handover) Candidates(ctx context.Context) []uint64 {
 		// blocked on I/O.
 		return nil
 	}
-	all, err := ho.replicas.Core.AskProgress(ctx)
-	if err != nil {
-		return nil
+	entries := map[uint64]uint64{}
+	for _, r := range ho.replicas.All {
+		if !ho.replicas.Leads(r) {
+			continue
+		}
+		all, err := r.AskProgress(ctx)
+		if err != nil {
+			return nil
+		}
+		for id, progress := range all {
+			entries[id] += progress.Match
+		}
 	}
 	// NB: do not use raft's RecentActive flag here. Raft clears it periodically, even for a healthy member.
 	ids = slices.DeleteFunc(ids, ho.network.IsUnreachable)
-	slices.SortStableFunc(ids, func(a, b uint64) int { return cmp.Compare(all[b].Match, all[a].Match) })
+	slices.SortFunc(ids, func(a, b uint64) int { return compareCandidates(candidate{a, entries[a]}, candidate{b, entries[b]}) })
 	return ids
 }

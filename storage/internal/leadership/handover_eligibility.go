@@ -1,6 +1,7 @@
 package leadership
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"slices"
@@ -95,7 +96,8 @@ func (ho *Handover) askFitness(ctx context.Context, id uint64) (_ fitness, canBe
 }
 
 // betterVoter asks all other voters for their fitness. If at least n of them can be the sequencer and satisfy isBetter,
-// it returns one of these. Otherwise it returns 0.
+// it returns the one of these that has applied most: even a lag within group.MaxLeadLag can be many seconds of a slow
+// disk. Otherwise it returns 0.
 func (ho *Handover) betterVoter(ctx context.Context, n int, isBetter func(fitness) bool) uint64 {
 	if !ho.network.CanElect() {
 		return 0
@@ -103,19 +105,23 @@ func (ho *Handover) betterVoter(ctx context.Context, n int, isBetter func(fitnes
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	others := ho.replicas.Core.Replicas().Without(ho.env.ID.MemberID).Voters
-	answers := make(chan uint64, len(others))
+	answers := make(chan candidate, len(others))
 	for _, id := range others {
 		go func() {
-			if f, ok := ho.askFitness(ctx, id); !ok || !isBetter(f) {
-				id = 0
+			var c candidate
+			if f, ok := ho.askFitness(ctx, id); ok && isBetter(f) {
+				c.id = id
+				for _, index := range f.applied {
+					c.entries += index
+				}
 			}
-			answers <- id
+			answers <- c
 		}()
 	}
-	var better []uint64
+	var better []candidate
 	for range others {
-		if id := <-answers; id != 0 {
-			better = append(better, id)
+		if c := <-answers; c.id != 0 {
+			better = append(better, c)
 		}
 		if len(better) >= n {
 			cancel()
@@ -124,7 +130,20 @@ func (ho *Handover) betterVoter(ctx context.Context, n int, isBetter func(fitnes
 	if len(better) < n {
 		return 0
 	}
-	return slices.Min(better)
+	return slices.MinFunc(better, compareCandidates).id
+}
+
+// A candidate is a voter that may take over.
+type candidate struct {
+	id uint64
+	// entries is the sum of the voter's indexes in the groups.
+	entries uint64
+}
+
+// compareCandidates puts the candidate with the least lag first. The ID decides among equals, so that a repeated choice does
+// not abort the transfer that is under way.
+func compareCandidates(a, b candidate) int {
+	return cmp.Or(cmp.Compare(b.entries, a.entries), cmp.Compare(a.id, b.id))
 }
 
 // isAhead reports whether the other member has applied more than this one in some group.
