@@ -1,6 +1,7 @@
 package memory
 
 import (
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -145,4 +146,36 @@ func TestUsagePressure(t *testing.T) {
 	}
 	require.Equal(t, time.Second, Usage{ResidentBytes: 100 * mib}.Interval(4096*mib))
 	require.Equal(t, minInterval, Usage{ResidentBytes: 500 * mib}.Interval(512*mib))
+}
+
+// A group's loop ends thousands of requests at once. It would stand still if each of them tried a whole crowd of claims.
+func TestEndingRequestsSeldomTryACrowd(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const numClaims = 2000
+		b := NewBudget(128 * mib)
+		var requests []*Request
+		for r := new(Request); r.Take(b, 1, FreeBytes); r = new(Request) {
+			requests = append(requests, r)
+		}
+		var granted atomic.Int64
+		for range numClaims {
+			go func() {
+				if open(b).Wait(t.Context(), 32*mib) == nil {
+					granted.Add(1)
+				}
+			}()
+		}
+		synctest.Wait()
+		require.Equal(t, numClaims, b.NumWaiting())
+		numTries := 0
+		// One request stays, as in a busy member.
+		for _, r := range requests[1:] {
+			if r.Release(); b.releasedBytes == 0 {
+				numTries++
+			}
+		}
+		synctest.Wait()
+		require.Less(t, numTries, len(requests)/20)
+		require.EqualValues(t, 1, granted.Load())
+	})
 }
