@@ -32,6 +32,16 @@ func (f fitness) encode() (b []byte) {
 	return binary.AppendUvarint(b, uint64(f.logLatency))
 }
 
+// hasApplied reports whether the member has reached the given index in each group.
+func (f fitness) hasApplied(indexes []uint64) bool {
+	for i, index := range indexes {
+		if f.applied[i] < index {
+			return false
+		}
+	}
+	return true
+}
+
 func decodeFitness(b []byte, groups int) (f fitness, ok bool) {
 	r := wire.NewReader(b)
 	for range groups {

@@ -45,6 +45,8 @@ type Placer struct {
 	ledCore bool
 	// waitTicks is how long this member has led core without being able to act as the sequencer.
 	waitTicks int
+	// appliedBeforeStall holds each group's applied index at the last check that found this leader's flushes at work.
+	appliedBeforeStall []uint64
 	// givingWay is set while a goroutine looks for a better leader. That goroutine clears it.
 	givingWay atomic.Bool
 }
@@ -54,7 +56,8 @@ func NewPlacer(ho *Handover, pauses *PauseDetector, cfg PlacerConfig) *Placer {
 	return &Placer{
 		env: ho.env, replicas: ho.replicas, logs: ho.logs, network: ho.network, seq: ho.seq,
 		handover: ho, pauses: pauses, cfg: cfg,
-		ticksSinceMove: make([]int, len(ho.replicas.All)),
+		ticksSinceMove:     make([]int, len(ho.replicas.All)),
+		appliedBeforeStall: make([]uint64, len(ho.replicas.All)),
 	}
 }
 
@@ -180,8 +183,14 @@ func (p *Placer) checkDisk() {
 		p.giveWay("a write to the raft log has stalled; transferring leadership", p.replicas.All,
 			numBetter, func(f fitness) bool { return f.logLatency <= stalled/slowDiskFactor })
 	case flushStalled >= flushStallTimeouts*p.env.ElectionTimeout():
+		// This member still serves small writes. Its successor could serve none until a quorum had worked off its backlog.
+		applied := slices.Clone(p.appliedBeforeStall)
 		p.giveWay("a flush of the database has stalled; transferring leadership", p.replicas.All,
-			numBetter, func(f fitness) bool { return f.logLatency <= flushStalled/slowDiskFactor })
+			numBetter, func(f fitness) bool { return f.logLatency <= flushStalled/slowDiskFactor && f.hasApplied(applied) })
+	case flushStalled == 0:
+		for i, r := range p.replicas.All {
+			p.appliedBeforeStall[i] = r.AppliedIndex()
+		}
 	}
 }
 
@@ -214,6 +223,9 @@ func (p *Placer) giveWay(warning string, groups []*replica.Replica, n int, isBet
 		to := p.handover.betterVoter(ctx, n, isBetter)
 		if to == 0 {
 			return
+		}
+		if leader := p.replicas.Core.Status().Leader; leader != 0 && leader != p.env.ID.MemberID && !p.cfg.SpreadLeaders {
+			to = leader // It asks for the other groups itself. A second candidate would split the vote.
 		}
 		for _, r := range groups {
 			if p.replicas.Leads(r) {
