@@ -26,6 +26,10 @@ type Sequencer struct {
 	isLocal atomic.Bool
 	changed node.Notifier
 	points  pointQueue
+	// pollers holds a token for each refused request that waits for its next attempt. The other ones wait for a token.
+	pollers chan struct{}
+	// served is notified when a request succeeds that had been refused.
+	served node.Notifier
 }
 
 // A ServeFunc answers a call to the sequencer.
@@ -36,7 +40,10 @@ type ServeFunc func(ctx context.Context, method byte, payload []byte) ([]byte, e
 func NewSequencer(
 	env *node.Env, replicas *replica.Set, network *Network, records *records.Cache, local *sequencer.Sequencer, serve ServeFunc,
 ) *Sequencer {
-	return &Sequencer{env: env, replicas: replicas, network: network, records: records, local: local, serve: serve}
+	return &Sequencer{
+		env: env, replicas: replicas, network: network, records: records, local: local, serve: serve,
+		pollers: make(chan struct{}, maxPollers),
+	}
 }
 
 // Local returns this member's own sequencer, which is idle while another member has the role.
@@ -57,8 +64,12 @@ func (sl *Sequencer) NotifyChanged() { sl.changed.Notify() }
 // RetryInterval is the longest wait between two attempts to reach a sequencer.
 const RetryInterval = 20 * time.Millisecond
 
+// maxPollers is the number of requests that try again in each RetryInterval. An attempt encodes and sends the whole request,
+// so thousands of them would take the CPU and the network from the election that they wait for.
+const maxPollers = 8
+
 // Retry repeats fn while it fails with group.ErrNotSequencer, which means that there is no sequencer or
-// that it has moved.
+// that it has moved. A crowd of requests takes turns, until one of them succeeds.
 func (sl *Sequencer) Retry(ctx context.Context, fn func(context.Context) error) error {
 	err := fn(ctx)
 	if !errors.Is(err, group.ErrNotSequencer) {
@@ -68,16 +79,43 @@ func (sl *Sequencer) Retry(ctx context.Context, fn func(context.Context) error) 
 	defer cancel()
 	for {
 		changed := sl.changed.Wait()
-		if err := fn(ctx); !errors.Is(err, group.ErrNotSequencer) {
-			if ctx.Err() != nil && errors.Is(err, context.DeadlineExceeded) {
-				err = sl.env.Cause(ctx)
-			}
+		served := sl.served.Wait()
+		switch err := fn(ctx); {
+		case err == nil:
+			sl.served.Notify()
+			return nil
+		case ctx.Err() != nil && errors.Is(err, context.DeadlineExceeded):
+			return sl.env.Cause(ctx)
+		case !errors.Is(err, group.ErrNotSequencer):
 			return err
 		}
-		if sl.env.AwaitEither(ctx, changed, sl.env.StopCtx().Done(), RetryInterval) != nil || sl.env.StopCtx().Err() != nil {
+		sl.awaitAttempt(ctx, changed, served)
+		if ctx.Err() != nil || sl.env.StopCtx().Err() != nil {
 			return sl.env.Cause(ctx)
 		}
 	}
+}
+
+// awaitAttempt waits until a refused request may try again, ctx ends, or the member stops. The channels date from before the
+// last attempt.
+func (sl *Sequencer) awaitAttempt(ctx context.Context, changed, served <-chan struct{}) {
+	stopped := sl.env.StopCtx().Done()
+	select {
+	case sl.pollers <- struct{}{}:
+	default:
+		select {
+		case sl.pollers <- struct{}{}:
+			changed = sl.changed.Wait() // An earlier change would let the whole crowd through.
+		case <-served:
+			return
+		case <-ctx.Done():
+			return
+		case <-stopped:
+			return
+		}
+	}
+	defer func() { <-sl.pollers }()
+	_ = sl.env.AwaitEither(ctx, changed, stopped, RetryInterval) // The caller checks ctx.
 }
 
 // Call sends an RPC to the sequencer. It returns group.ErrLeaderChanged if the sequencer changes or disconnects midway.
