@@ -5,6 +5,7 @@ import (
 	"math"
 	"sync"
 	"sync/atomic"
+	"time"
 )
 
 // A kind selects the ceiling of a claim. See doc.go. Waiting claims are tried in the order of their kinds.
@@ -40,6 +41,8 @@ type Budget struct {
 	light        lightFlows
 	// mayGrant is set if a waiting claim might fit now.
 	mayGrant bool
+	// isGrantDue is set while the timer of grantSoonLocked runs.
+	isGrantDue bool
 }
 
 type waiter struct {
@@ -171,6 +174,31 @@ func (b *Budget) grantLocked() {
 	}
 	b.grantUploadsLocked()
 	b.mayGrant = false
+}
+
+// More than maxPromptWaiters waiting claims are a crowd. The end of a request lets them try within crowdDelay.
+const (
+	maxPromptWaiters = 64
+	crowdDelay       = 5 * time.Millisecond
+)
+
+// grantSoonLocked serves what fits after a request has ended. It leaves a crowd to a timer, because a group's loop can end
+// thousands of requests at once, and would stand still for seconds if each of them tried all claims.
+func (b *Budget) grantSoonLocked() {
+	switch {
+	case b.numWaitingLocked() <= maxPromptWaiters:
+		b.mayGrant = true
+		b.grantLocked()
+	case !b.isGrantDue:
+		b.isGrantDue = true
+		time.AfterFunc(crowdDelay, func() {
+			b.mu.Lock()
+			defer b.mu.Unlock()
+			b.isGrantDue = false
+			b.mayGrant = true
+			b.grantLocked()
+		})
+	}
 }
 
 // grantKindLocked serves the claims of one kind. It reports whether it has skipped one that yields to others.

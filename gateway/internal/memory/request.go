@@ -12,8 +12,6 @@ const (
 	// Under pressure, a flow may hold only 1/highFlowShare or 1/criticalFlowShare of the budget.
 	highFlowShare     = 16
 	criticalFlowShare = 64
-	// releasedPerWaiter is the bytes that requests must free for each waiting claim that is then tried.
-	releasedPerWaiter = 1 << 10
 )
 
 // A pool is memory that flows share fairly. Budget.mu guards it.
@@ -124,13 +122,10 @@ func (r *Request) Release() {
 	defer b.mu.Unlock()
 	b.releasedBytes += r.bytes
 	r.holdLocked(nil, nil, 0, 0)
-	// Thousands of claims may wait while thousands of requests end. So the more wait, the more must be freed before they
-	// are looked at.
-	enoughBytes := max(FreeBytes, min(b.numWaitingLocked()*releasedPerWaiter, b.MaxLightBytes()))
-	if b.releasedBytes >= enoughBytes || b.requests.bytes == 0 {
+	// Thousands of claims may wait, so look at them only when enough has been freed.
+	if b.releasedBytes >= FreeBytes || b.requests.bytes == 0 {
 		b.releasedBytes = 0
-		b.mayGrant = true
-		b.grantLocked()
+		b.grantSoonLocked()
 	}
 }
 

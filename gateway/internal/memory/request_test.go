@@ -149,7 +149,7 @@ func TestUsagePressure(t *testing.T) {
 }
 
 // A group's loop ends thousands of requests at once. It would stand still if each of them tried a whole crowd of claims.
-func TestEndingRequestsSeldomTryACrowd(t *testing.T) {
+func TestEndingRequestsLeaveACrowdToATimer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const numClaims = 2000
 		b := NewBudget(128 * mib)
@@ -167,15 +167,12 @@ func TestEndingRequestsSeldomTryACrowd(t *testing.T) {
 		}
 		synctest.Wait()
 		require.Equal(t, numClaims, b.NumWaiting())
-		numTries := 0
 		// One request stays, as in a busy member.
 		for _, r := range requests[1:] {
-			if r.Release(); b.releasedBytes == 0 {
-				numTries++
-			}
+			r.Release()
 		}
-		synctest.Wait()
-		require.Less(t, numTries, len(requests)/20)
+		require.Equal(t, numClaims, b.NumWaiting())
+		synctest.Sleep(crowdDelay)
 		require.EqualValues(t, 1, granted.Load())
 	})
 }
