@@ -238,15 +238,19 @@ func (ho *Handover) Candidates(ctx context.Context) []uint64 {
 		// blocked on I/O.
 		return nil
 	}
+	all, err := ho.replicas.Core.AskProgress(ctx)
+	if err != nil {
+		return nil
+	}
 	entries := map[uint64]uint64{}
-	for _, r := range ho.replicas.All {
-		if !ho.replicas.Leads(r) {
-			continue
-		}
-		all, err := r.AskProgress(ctx)
-		if err != nil {
-			return nil
-		}
+	for id, progress := range all {
+		entries[id] = progress.Match
+	}
+	for _, r := range ho.replicas.All[1:] {
+		// Leave out a group whose loop is blocked. It must not prevent the handover of core.
+		bounded, cancel := context.WithTimeout(ctx, ho.env.TickInterval)
+		all, _ := r.AskProgress(bounded)
+		cancel()
 		for id, progress := range all {
 			entries[id] += progress.Match
 		}
