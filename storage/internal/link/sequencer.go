@@ -28,8 +28,8 @@ type Sequencer struct {
 	points  pointQueue
 	// pollers holds a token for each refused request that waits for its next attempt. The other ones wait for a token.
 	pollers chan struct{}
-	// served is notified when a request succeeds that had been refused.
-	served node.Notifier
+	// answered is notified when a sequencer answers a request while others wait.
+	answered node.Notifier
 }
 
 // A ServeFunc answers a call to the sequencer.
@@ -69,52 +69,57 @@ const RetryInterval = 20 * time.Millisecond
 const maxPollers = 8
 
 // Retry repeats fn while it fails with group.ErrNotSequencer, which means that there is no sequencer or
-// that it has moved. A crowd of requests takes turns, until one of them succeeds.
+// that it has moved. A crowd of requests takes turns, until any request gets an answer.
 func (sl *Sequencer) Retry(ctx context.Context, fn func(context.Context) error) error {
-	err := fn(ctx)
-	if !errors.Is(err, group.ErrNotSequencer) {
+	isRefused, err := sl.attempt(ctx, fn)
+	if !isRefused {
 		return err
 	}
 	ctx, cancel := sl.env.WithRequestTimeout(ctx)
 	defer cancel()
 	for {
 		changed := sl.changed.Wait()
-		served := sl.served.Wait()
-		switch err := fn(ctx); {
-		case err == nil:
-			sl.served.Notify()
-			return nil
-		case ctx.Err() != nil && errors.Is(err, context.DeadlineExceeded):
-			return sl.env.Cause(ctx)
-		case !errors.Is(err, group.ErrNotSequencer):
+		answered := sl.answered.Wait()
+		if isRefused, err := sl.attempt(ctx, fn); !isRefused {
+			if ctx.Err() != nil && errors.Is(err, context.DeadlineExceeded) {
+				err = sl.env.Cause(ctx)
+			}
 			return err
 		}
-		sl.awaitAttempt(ctx, changed, served)
+		sl.awaitAttempt(ctx, changed, answered)
 		if ctx.Err() != nil || sl.env.StopCtx().Err() != nil {
 			return sl.env.Cause(ctx)
 		}
 	}
 }
 
+// attempt calls fn once. If a sequencer has answered, it wakes the requests that wait for a turn.
+func (sl *Sequencer) attempt(ctx context.Context, fn func(context.Context) error) (isRefused bool, err error) {
+	err = fn(ctx)
+	isRefused = errors.Is(err, group.ErrNotSequencer)
+	if !isRefused && len(sl.pollers) > 0 && ctx.Err() == nil && !errors.Is(err, group.ErrTimeout) {
+		sl.answered.Notify()
+	}
+	return isRefused, err
+}
+
 // awaitAttempt waits until a refused request may try again, ctx ends, or the member stops. The channels date from before the
 // last attempt.
-func (sl *Sequencer) awaitAttempt(ctx context.Context, changed, served <-chan struct{}) {
+func (sl *Sequencer) awaitAttempt(ctx context.Context, changed, answered <-chan struct{}) {
 	stopped := sl.env.StopCtx().Done()
 	select {
 	case sl.pollers <- struct{}{}:
+		defer func() { <-sl.pollers }()
 	default:
 		select {
 		case sl.pollers <- struct{}{}:
-			changed = sl.changed.Wait() // An earlier change would let the whole crowd through.
-		case <-served:
-			return
+			defer func() { <-sl.pollers }()
+		case <-answered: // The pause still follows, because a full link refuses requests while others are answered.
 		case <-ctx.Done():
-			return
 		case <-stopped:
-			return
 		}
+		changed = sl.changed.Wait() // An earlier change would let the whole crowd through.
 	}
-	defer func() { <-sl.pollers }()
 	_ = sl.env.AwaitEither(ctx, changed, stopped, RetryInterval) // The caller checks ctx.
 }
 

@@ -7,22 +7,27 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/node"
 )
 
+func newIdleSequencer() *Sequencer {
+	return NewSequencer(node.New(node.Config{TickInterval: 100 * time.Millisecond, ElectionTicks: 10}), nil, nil, nil, nil, nil)
+}
+
 // A crowd that waits for a sequencer makes few attempts, and ends at once when the wait is over.
 func TestRetriesTakeTurns(t *testing.T) {
 	const numRequests = 2000
 	for name, want := range map[string]error{
-		"served": nil, "stopped": group.ErrStopped, "canceled": context.Canceled, "timed out": group.ErrTimeout,
+		"served": nil, "overloaded": group.ErrTooManyRequests,
+		"stopped": group.ErrStopped, "canceled": context.Canceled, "timed out": group.ErrTimeout,
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				env := node.New(node.Config{TickInterval: 100 * time.Millisecond, ElectionTicks: 10})
-				sl := NewSequencer(env, nil, nil, nil, nil, nil)
+				sl := newIdleSequencer()
 				ctx, cancel := context.WithCancel(t.Context())
 				defer cancel()
 				var numAttempts atomic.Int64
@@ -35,7 +40,7 @@ func TestRetriesTakeTurns(t *testing.T) {
 							if !isServing.Load() {
 								return group.ErrNotSequencer
 							}
-							return nil
+							return want
 						})
 					}()
 				}
@@ -51,16 +56,16 @@ func TestRetriesTakeTurns(t *testing.T) {
 				require.Empty(t, results)
 
 				switch name {
-				case "served":
+				case "served", "overloaded":
 					isServing.Store(true)
 				case "stopped":
-					env.Stop()
+					sl.env.Stop()
 				case "canceled":
 					cancel()
 				default:
-					synctest.Sleep(env.RequestTimeout() - numIntervals*RetryInterval)
+					synctest.Sleep(sl.env.RequestTimeout() - numIntervals*RetryInterval)
 				}
-				synctest.Sleep(2 * RetryInterval)
+				synctest.Sleep(3 * RetryInterval)
 				require.Len(t, results, numRequests)
 				for range numRequests {
 					require.ErrorIs(t, <-results, want)
@@ -68,4 +73,30 @@ func TestRetriesTakeTurns(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A full link refuses some requests while others are answered. Those answers do not make the refused ones spin.
+func TestAnswersDoNotHastenRetries(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const numRequests, numIntervals = 100, 10
+		sl := newIdleSequencer()
+		defer sl.env.Stop()
+		var numAttempts atomic.Int64
+		for range numRequests {
+			go func() {
+				err := sl.Retry(context.WithoutCancel(t.Context()), func(context.Context) error {
+					numAttempts.Add(1)
+					return group.ErrNotSequencer
+				})
+				assert.ErrorIs(t, err, group.ErrStopped)
+			}()
+		}
+		synctest.Wait()
+		numAttempts.Store(0)
+		for range 20 * numIntervals {
+			require.NoError(t, sl.Retry(t.Context(), func(context.Context) error { return nil }))
+			synctest.Sleep(RetryInterval / 20)
+		}
+		require.InDelta(t, numRequests*numIntervals, numAttempts.Load(), numRequests)
+	})
 }
