@@ -177,7 +177,13 @@ func (c *cluster) compare(t tariff, l load) (ours, etcds outcome) {
 func (c *cluster) requireCheapProtection(t tariff, l load) {
 	c.t.Helper()
 	ours, etcds := c.compare(t, l)
-	require.GreaterOrEqual(c.t, ours.writesPerSecond, 0.8*etcds.writesPerSecond)
+	minShare := 0.8
+	if t == fewBytes && l.writers*l.valueBytes < 100_000 {
+		// These writers leave the disk idle for a fifth of the time. Their rate passes for its limit, and the headroom comes
+		// off that. See docs/overload.md.
+		minShare = 0.68
+	}
+	require.GreaterOrEqual(c.t, ours.writesPerSecond, minShare*etcds.writesPerSecond)
 	require.LessOrEqual(c.t, ours.quietDelay, max(etcds.quietDelay*3/2, 50*time.Millisecond))
 	// Only a backlog of bytes is the storm's fault.
 	if t.bytesPerSecond > 0 && l.writers*l.valueBytes > t.bytesPerSecond/5 {
