@@ -44,8 +44,8 @@ const (
 	// maxQueued limits the number of requests that wait for evaluation. It refuses whichever request comes next, so it
 	// is more than the gateways of seven members let in. They choose fairly.
 	maxQueued = 30_000
-	// maxPendingReads limits the number of reads that wait for the confirmation of leadership.
-	maxPendingReads = 5000
+	// MaxPendingReads limits the number of reads that wait for the confirmation of leadership.
+	MaxPendingReads = 5000
 	// maxEntryRequests and maxEntryBytes limit the size of one entry. A request that exceeds maxEntryBytes is still
 	// accepted.
 	maxEntryRequests = 2048

@@ -128,7 +128,7 @@ func (in *inbox) setAwaitsAppend(awaitsAppend bool) {
 // raft.
 func (in *inbox) putRead(r *read) error {
 	return in.enqueue(true, func(l *inputs) error {
-		if in.pendingReads.Load() >= maxPendingReads {
+		if in.pendingReads.Load() >= MaxPendingReads {
 			return ErrTooManyRequests
 		}
 		in.pendingReads.Add(1)

@@ -35,9 +35,19 @@ type confirmedCall struct {
 
 type confirmedCallKey struct{}
 
+// maxConfirming is the number of calls that wait for a confirmation at once. Further ones wait for a later round. So a crowd of
+// lease renewals does not reach core's limit, at which the reads and writes of all clients would be refused.
+const maxConfirming = group.MaxPendingReads / 4
+
 // Confirm is like [Sequencer.LocalPoint], for a method that serves a call. It asks no other member if the caller and this
 // member form a quorum.
 func (sl *Sequencer) Confirm(ctx context.Context, groups mvcc.GroupSet) (err error) {
+	select {
+	case sl.confirming <- struct{}{}:
+		defer func() { <-sl.confirming }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 	call, ok := ctx.Value(confirmedCallKey{}).(*confirmedCall)
 	if !ok {
 		call = new(confirmedCall) // The caller runs the previous release.

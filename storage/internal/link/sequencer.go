@@ -26,6 +26,8 @@ type Sequencer struct {
 	isLocal atomic.Bool
 	changed node.Notifier
 	points  pointQueue
+	// confirming holds a token for each call in [Sequencer.Confirm].
+	confirming chan struct{}
 	// pollers holds a token for each refused request that waits for its next attempt. The other ones wait for a token.
 	pollers chan struct{}
 	// answered is notified when a sequencer answers a request while others wait.
@@ -42,7 +44,7 @@ func NewSequencer(
 ) *Sequencer {
 	return &Sequencer{
 		env: env, replicas: replicas, network: network, records: records, local: local, serve: serve,
-		pollers: make(chan struct{}, maxPollers),
+		confirming: make(chan struct{}, maxConfirming), pollers: make(chan struct{}, maxPollers),
 	}
 }
 
