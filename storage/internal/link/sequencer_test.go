@@ -78,7 +78,8 @@ func TestRetriesTakeTurns(t *testing.T) {
 // A full link refuses some requests while others are answered. Those answers do not make the refused ones spin.
 func TestAnswersDoNotHastenRetries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const numRequests, numIntervals = 100, 10
+		const numRequests = 100
+		const numIntervals = 10
 		sl := newIdleSequencer()
 		defer sl.env.Stop()
 		var numAttempts atomic.Int64
