@@ -52,7 +52,7 @@ func TestRetriesTakeTurns(t *testing.T) {
 					sl.NotifyChanged()
 				}
 				require.GreaterOrEqual(t, numAttempts.Load(), int64(numIntervals))
-				require.LessOrEqual(t, numAttempts.Load(), int64(numRequests), "the requests do not take turns")
+				require.LessOrEqual(t, numAttempts.Load(), int64(1200), "the requests do not take turns")
 				require.Empty(t, results)
 
 				switch name {
