@@ -21,6 +21,7 @@
 //
 //  1. A claim that waits holds nothing. So claims cannot deadlock, provided that a waiting request holds no seat.
 //  2. A claim that fits never waits, even if older ones do. Those that wait are tried in order, the small ones first.
+//     A crowd of them notices the end of a request up to crowdDelay late.
 //     Among watches, a connection gets one small claim before any gets a second, and those of slow readers come last.
 //  3. A slow reader holds no small claim for long while another waits. Its claim becomes spare, or its call ends
 //     ([Claim.Lag]).
