@@ -39,7 +39,9 @@ const (
 	trialTime     = 2 * time.Second
 	minRetryDelay = 2 * time.Second
 	maxRetryDelay = 16 * time.Second
-	logInterval   = time.Minute
+	// foundMemory is how long new readings are compared with the last limit. It outlasts those delays.
+	foundMemory = 2 * maxRetryDelay
+	logInterval = time.Minute
 )
 
 // Config configures a [Disk]. All fields are required.
@@ -64,6 +66,8 @@ type Disk struct {
 	finder            finder
 	// foundAt is when the limits were last measured, and loggedAt when that was last logged.
 	foundAt, loggedAt time.Time
+	// foundBytesPerSecond is the limit of bytes that was measured then. It stays when the limit is dropped.
+	foundBytesPerSecond float64
 	// numFailures counts the limits in a row that have failed.
 	numFailures int
 	// numExcessSlow is the number of slow syncs since foundAt, less that of quick ones.
@@ -305,24 +309,24 @@ func (d *Disk) tryPortion(w work, share float64) time.Duration {
 func (d *Disk) noteWrite(w work, began, now time.Time) {
 	d.mu.Lock()
 	d.written.add(w)
-	hasQueue, rate, isFull := d.finder.noteWrite(w, began, now)
-	shouldLog := hasQueue && d.noteQueueLocked(rate, isFull, now) && now.Sub(d.loggedAt) > logInterval
+	hasQueue, r := d.finder.noteWrite(w, began, now)
+	shouldLog := hasQueue && d.noteQueueLocked(r, now) && now.Sub(d.loggedAt) > logInterval
 	if shouldLog {
 		d.loggedAt = now
 	}
 	d.mu.Unlock()
 	if shouldLog {
 		d.cfg.Logger.Info("the disk is at its limit; keeping it just below, so that small writes stay quick",
-			"disk", d.cfg.Name, "bytes_per_second", int64(rate.bytes), "operations_per_second", int64(rate.operations))
+			"disk", d.cfg.Name, "bytes_per_second", int64(r.rate.bytes), "operations_per_second", int64(r.rate.operations))
 	}
 }
 
-// noteQueueLocked takes the finder's results, and reports whether rate has become a limit.
-func (d *Disk) noteQueueLocked(rate work, isFull bool, now time.Time) bool {
+// noteQueueLocked takes the finder's reading, and reports whether its rate has become a limit.
+func (d *Disk) noteQueueLocked(r reading, now time.Time) bool {
 	d.bytes.yieldTo(&d.operations, now)
 	d.operations.yieldTo(&d.bytes, now)
-	isExplained := d.bytes.confirm(rate.bytes, now) || d.operations.confirm(rate.operations, now)
-	isFound := isFull && !isExplained && d.noteFullLocked(rate, now)
+	isExplained := d.bytes.confirm(r.rate.bytes, now) || d.operations.confirm(r.rate.operations, now)
+	isFound := r.isFull && !isExplained && d.noteFullLocked(r, now)
 	d.bytes.noteQueue(now)
 	d.operations.noteQueue(now)
 	if d.bytes.heldAt.Equal(now) || d.operations.heldAt.Equal(now) {
@@ -331,8 +335,8 @@ func (d *Disk) noteQueueLocked(rate work, isFull bool, now time.Time) bool {
 	return isFound
 }
 
-// noteFullLocked takes the rate of the full disk, and reports whether that has become a limit.
-func (d *Disk) noteFullLocked(rate work, now time.Time) bool {
+// noteFullLocked takes the reading of the full disk, and reports whether its rate has become a limit.
+func (d *Disk) noteFullLocked(r reading, now time.Time) bool {
 	if now.Before(d.retryAt) {
 		return false
 	}
@@ -341,22 +345,30 @@ func (d *Disk) noteFullLocked(rate work, now time.Time) bool {
 	} else {
 		d.numFailures = 0
 	}
-	if d.numFailures > maxFailures {
+	if d.numFailures > maxFailures || d.isHeldBackLocked(r, now) {
 		d.backOffLocked(now)
 		return false
 	}
 	// A full disk does not tell which limit it has met, so take both. A wrong one of operations delays small writes, so
 	// probe that first.
-	d.operations.set(rate.operations, now, drainTime)
+	d.operations.set(r.rate.operations, now, drainTime)
 	pause := 2 * drainTime
 	if d.operations.isFound() {
 		pause += probeTime
 	}
-	d.bytes.set(rate.bytes, now, pause)
+	d.bytes.set(r.rate.bytes, now, pause)
 	if !d.bytes.isFound() && !d.operations.isFound() {
 		return false
 	}
 	d.foundAt = now
+	d.foundBytesPerSecond = r.rate.bytes
 	d.numExcessSlow = 0
 	return true
+}
+
+// isHeldBackLocked reports whether the slow writes have kept up with a recent limit, although their rate is below it. They
+// are then merely large, and their rate is that of an allowance, perhaps another member's. No limit makes them quick.
+func (d *Disk) isHeldBackLocked(r reading, now time.Time) bool {
+	last := d.foundBytesPerSecond
+	return now.Sub(d.foundAt) < foundMemory && r.rate.bytes < holdFactor*last && r.slowBytesPerSecond > calmFactor*last
 }

@@ -357,6 +357,42 @@ func TestRateOfPausingWritersIsNoLimit(t *testing.T) {
 	}
 }
 
+// A large write is slow even on an idle disk. If an allowance holds such writes back, their rate is not the disk's.
+func TestRateOfHeldWritersIsNoLimit(t *testing.T) {
+	const bytes = 100_000 - PageBytes
+	// limitsAfter fills a disk of 4 MB/s. It returns the limits that are taken while the writes then come at 2.5 MB/s.
+	limitsAfter := func(calm, took, pause time.Duration) (limits []float64) {
+		clk := clock.NewManual(time.Unix(1000, 0))
+		d := New(Config{Clock: clk, Logger: slog.New(slog.DiscardHandler), ProcessorWait: noWait})
+		write := func(bytes int, took time.Duration) {
+			began := clk.Now()
+			d.BeginSync(bytes, began)
+			clk.Advance(took)
+			d.EndSync(bytes, began, clk.Now())
+		}
+		write(500, time.Millisecond)
+		for range 37 {
+			write(bytes, 25*time.Millisecond)
+		}
+		require.InEpsilon(t, 4e6, d.bytes.perSecond, 0.01)
+		clk.Advance(calm)
+		for range 250 {
+			clk.Advance(pause)
+			write(bytes, took)
+			if d.foundAt.Equal(clk.Now()) {
+				limits = append(limits, d.bytes.perSecond)
+			}
+		}
+		return limits
+	}
+	require.Empty(t, limitsAfter(0, 25*time.Millisecond, 15*time.Millisecond))
+	require.NotEmpty(t, limitsAfter(foundMemory, 25*time.Millisecond, 15*time.Millisecond), "an old limit must not prevent a new one")
+
+	limits := limitsAfter(0, 40*time.Millisecond, 0)
+	require.NotEmpty(t, limits, "the disk itself has become slower")
+	require.InEpsilon(t, 2.5e6, limits[0], 0.01)
+}
+
 func TestStandstillIsNoLimit(t *testing.T) {
 	f := finder{processorWait: noWait}
 	now := time.Unix(100, 0)
@@ -366,8 +402,8 @@ func TestStandstillIsNoLimit(t *testing.T) {
 		if i == 4 {
 			took = 10 * time.Second
 		}
-		if _, rate, isFull := f.noteWrite(work{1e6, 2}, now, now.Add(took)); isFull {
-			results = append(results, rate)
+		if _, r := f.noteWrite(work{1e6, 2}, now, now.Add(took)); r.isFull {
+			results = append(results, r.rate)
 		}
 		now = now.Add(took)
 	}
@@ -383,8 +419,8 @@ func TestLackOfProcessorsIsNoLimit(t *testing.T) {
 		wasFull := false
 		for range 30 {
 			waited += waitPerWrite
-			_, _, isFull := f.noteWrite(work{1e6, 2}, now, now.Add(100*time.Millisecond))
-			wasFull = wasFull || isFull
+			_, r := f.noteWrite(work{1e6, 2}, now, now.Add(100*time.Millisecond))
+			wasFull = wasFull || r.isFull
 			now = now.Add(100 * time.Millisecond)
 		}
 		require.Equal(t, wantsFull, wasFull, waitPerWrite)

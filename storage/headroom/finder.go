@@ -50,9 +50,19 @@ type queue struct {
 	numSlow int
 	// slowTime is the time in which any write was slow, and longest the longest stretch that one write has added.
 	slowTime, longest time.Duration
+	// slowBytes is what the slow writes have carried.
+	slowBytes float64
 	// processorWait is the finder's reading at the first of the numSlow writes, which has ended at firstEnded.
 	processorWait time.Duration
 	firstEnded    time.Time
+}
+
+// A reading is what the disk has done during a queue. It is zero until the queue has lasted long enough.
+type reading struct {
+	rate   work
+	isFull bool
+	// slowBytesPerSecond is the speed of the slow writes alone.
+	slowBytesPerSecond float64
 }
 
 // noteSync learns how long a sync takes without a queue.
@@ -69,25 +79,25 @@ func (f *finder) isSlow(took time.Duration) bool {
 	return took >= minSlowTime+slowFactor*min(f.quickest, f.earlierQuickest)
 }
 
-// noteWrite takes a finished write. If a queue has lasted long enough, it returns the rate of the writes, and whether
-// the disk was full.
-func (f *finder) noteWrite(w work, began, ended time.Time) (hasQueue bool, rate work, isFull bool) {
+// noteWrite takes a finished write.
+func (f *finder) noteWrite(w work, began, ended time.Time) (hasQueue bool, r reading) {
 	q := &f.queue
 	q.done.add(w)
 	if !f.isSlow(ended.Sub(began)) || !ended.After(q.ended) {
-		return false, work{}, false
+		return false, reading{}
 	}
 	if began.Sub(q.ended) > maxQueueGap {
 		f.restart(ended)
-		return false, work{}, false
+		return false, reading{}
 	}
 	// Writes that have waited side by side show only one stop of the disk.
 	added := min(ended.Sub(began), ended.Sub(q.ended))
 	q.slowTime += added
+	q.slowBytes += w.bytes
 	q.longest = max(q.longest, added)
 	q.ended = ended
 	if added < minSlowTime {
-		return false, work{}, false
+		return false, reading{}
 	}
 	if q.numSlow++; q.numSlow == 1 {
 		q.processorWait = f.processorWait()
@@ -95,16 +105,17 @@ func (f *finder) noteWrite(w work, began, ended time.Time) (hasQueue bool, rate 
 	}
 	length := ended.Sub(q.began)
 	if length < minFullTime || q.numSlow < minFullWrites {
-		return true, work{}, false
+		return true, reading{}
 	}
 	processorShare := (f.processorWait() - q.processorWait).Seconds() / ended.Sub(q.firstEnded).Seconds()
 	// The writes say nothing about the disk's rate if it has stood still, or if a lack of processors can explain them.
 	if q.longest <= length/2 && processorShare < maxProcessorShare {
-		isFull = q.slowTime.Seconds() >= minFullShare*length.Seconds()
-		rate = work{bytes: q.done.bytes / length.Seconds(), operations: q.done.operations / length.Seconds()}
+		r.isFull = q.slowTime.Seconds() >= minFullShare*length.Seconds()
+		r.rate = work{bytes: q.done.bytes / length.Seconds(), operations: q.done.operations / length.Seconds()}
+		r.slowBytesPerSecond = q.slowBytes / q.slowTime.Seconds()
 	}
 	f.restart(ended)
-	return true, rate, isFull
+	return true, r
 }
 
 // restart begins a new queue at the end of a slow write.
