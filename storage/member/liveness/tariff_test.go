@@ -203,6 +203,10 @@ func TestProtectionIsCheap(t *testing.T) {
 	}
 	for name, prices := range diskPrices {
 		for _, l := range loads {
+			// Where bytes are scarce, only a hundred large writes fit into 3 s, and the first trial of a limit decides their rate.
+			if prices.bytesPerSecond > 0 && l.valueBytes >= 100_000 {
+				l.duration = 10 * time.Second
+			}
 			simulate(t, fmt.Sprintf("%s,writers=%d,bytes=%d", name, l.writers, l.valueBytes), setup{size: 3}, func(c *cluster) {
 				c.requireCheapProtection(prices, l)
 			})
