@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/snapshot"
@@ -134,7 +135,8 @@ func (r *reverter) decide(ctx context.Context) (attempt, error) {
 				err = a.store(ctx, r.member)
 			}
 		}
-		if err != nil && waits.isDue(err.Error()) {
+		// All members write the attempt. One that has lost the race reads it again, and the operator need not know.
+		if err != nil && !errors.Is(err, evaluate.ErrRecordsChanged) && waits.isDue(err.Error()) {
 			r.cfg.Member.Logger.Info("waiting to return to etcd", "reason", err)
 			o := outcome{Waiting: err.Error()}
 			if r.cfg.Member.Clock.Since(r.allSeen) > 2*absenceTimeout {

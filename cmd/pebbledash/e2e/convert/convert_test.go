@@ -96,7 +96,7 @@ func TestNoAcknowledgedWriteIsLost(t *testing.T) {
 	}
 	c.awaitHealth()
 	awaitWrite()
-	c.run(0, "revert", c.path(0, ""))
+	require.NotContains(t, c.run(0, "revert", c.path(0, "")), "modified concurrently", "a race between the members is no reason to wait")
 	c.swapAll(c.etcd)
 	isDone.Store(true)
 	writers.Wait()
