@@ -66,7 +66,7 @@ type Disk struct {
 	finder            finder
 	// foundAt is when the limits were last measured, and loggedAt when that was last logged.
 	foundAt, loggedAt time.Time
-	// foundBytesPerSecond is the limit of bytes that was measured then. It stays when the limit is dropped.
+	// foundBytesPerSecond is the rate of bytes that was measured then. It stays when the limits are dropped.
 	foundBytesPerSecond float64
 	// numFailures counts the limits in a row that have failed.
 	numFailures int
@@ -369,6 +369,9 @@ func (d *Disk) noteFullLocked(r reading, now time.Time) bool {
 // isHeldBackLocked reports whether the slow writes have kept up with a recent limit, although their rate is below it. They
 // are then merely large, and their rate is that of an allowance, perhaps another member's. No limit makes them quick.
 func (d *Disk) isHeldBackLocked(r reading, now time.Time) bool {
+	if d.isUnneeded || now.Sub(d.foundAt) >= foundMemory {
+		return false
+	}
 	last := d.foundBytesPerSecond
-	return now.Sub(d.foundAt) < foundMemory && r.rate.bytes < holdFactor*last && r.slowBytesPerSecond > calmFactor*last
+	return r.rate.bytes < holdFactor*last && r.slowBytesPerSecond > calmFactor*last
 }

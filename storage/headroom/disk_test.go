@@ -361,7 +361,7 @@ func TestRateOfPausingWritersIsNoLimit(t *testing.T) {
 func TestRateOfHeldWritersIsNoLimit(t *testing.T) {
 	const bytes = 100_000 - PageBytes
 	// limitsAfter fills a disk of 4 MB/s. It returns the limits that are taken while the writes then come at 2.5 MB/s.
-	limitsAfter := func(calm, took, pause time.Duration) (limits []float64) {
+	limitsAfter := func(isNeeded bool, calm, took, pause time.Duration) (limits []float64) {
 		clk := clock.NewManual(time.Unix(1000, 0))
 		d := New(Config{Clock: clk, Logger: slog.New(slog.DiscardHandler), ProcessorWait: noWait})
 		write := func(bytes int, took time.Duration) {
@@ -375,6 +375,7 @@ func TestRateOfHeldWritersIsNoLimit(t *testing.T) {
 			write(bytes, 25*time.Millisecond)
 		}
 		require.InEpsilon(t, 4e6, d.bytes.perSecond, 0.01)
+		d.SetNeeded(isNeeded)
 		clk.Advance(calm)
 		for range 250 {
 			clk.Advance(pause)
@@ -385,10 +386,13 @@ func TestRateOfHeldWritersIsNoLimit(t *testing.T) {
 		}
 		return limits
 	}
-	require.Empty(t, limitsAfter(0, 25*time.Millisecond, 15*time.Millisecond))
-	require.NotEmpty(t, limitsAfter(foundMemory, 25*time.Millisecond, 15*time.Millisecond), "an old limit must not prevent a new one")
+	const took = 25 * time.Millisecond
+	const pause = 15 * time.Millisecond
+	require.Empty(t, limitsAfter(true, 0, took, pause))
+	require.NotEmpty(t, limitsAfter(true, foundMemory, took, pause), "an old limit must not prevent a new one")
+	require.NotEmpty(t, limitsAfter(false, 0, took, pause), "no allowance applies")
 
-	limits := limitsAfter(0, 40*time.Millisecond, 0)
+	limits := limitsAfter(true, 0, took+pause, 0)
 	require.NotEmpty(t, limits, "the disk itself has become slower")
 	require.InEpsilon(t, 2.5e6, limits[0], 0.01)
 }
