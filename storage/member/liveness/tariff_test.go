@@ -194,7 +194,8 @@ func (c *cluster) requireCheapProtection(t tariff, l load) {
 func TestProtectionIsCheap(t *testing.T) {
 	loads := []load{
 		{writers: 200, valueBytes: 10_000, duration: 3 * time.Second},
-		{writers: 64, valueBytes: 1_000, duration: 2 * time.Second},
+		// In a shorter run, the quiet writes behind one growth of the log's file would make up the percentile.
+		{writers: 64, valueBytes: 1_000, duration: 5 * time.Second},
 		{writers: 64, valueBytes: 10_000, duration: 2 * time.Second},
 		{writers: 32, valueBytes: 100_000, duration: 3 * time.Second},
 	}
