@@ -126,7 +126,8 @@ func (s *crashSeries) crash() {
 	// The simulated crash only cloned the disk, and did not stop the member. So the member's state must reflect all
 	// calls.
 	whole := s.model.Clone()
-	require.NoError(s.tb, (&sim.Replay{Model: whole, Calls: calls}).Run())
+	unanswered := slices.DeleteFunc(slices.Clone(calls), func(c *sim.Call) bool { return !c.Unknown })
+	require.NoError(s.tb, (&sim.Replay{Model: whole, Calls: calls}).Run(), "calls that hung or failed: %v", unanswered)
 	require.NoError(s.tb, sim.CheckEqual(target, whole))
 	require.NoError(s.tb, target.failed())
 	require.NoError(s.tb, target.sink.check(whole.History()))
