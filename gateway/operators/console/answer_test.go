@@ -24,6 +24,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/turn"
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/invariants"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -171,7 +172,9 @@ func TestPagesOfLargeObjects(t *testing.T) {
 			runtime.ReadMemStats(&after)
 			require.Equal(t, http.StatusOK, w.Code, "%s: %s", name, path)
 			t.Logf("%s: %s allocates %d MiB", name, path, (after.TotalAlloc-before.TotalAlloc)>>20)
-			require.Less(t, (after.TotalAlloc-before.TotalAlloc)>>20, c.maxMiB[i], "%s: %s", name, path)
+			if !invariants.Enabled { // The race detector adds allocations.
+				require.Less(t, (after.TotalAlloc-before.TotalAlloc)>>20, c.maxMiB[i], "%s: %s", name, path)
+			}
 		}
 	}
 }
