@@ -50,14 +50,14 @@ type queue struct {
 	numSlow int
 	// slowTime is the time in which any write was slow, and longest the longest stretch that one write has added.
 	slowTime, longest time.Duration
-	// slowBytes is what the slow writes have carried.
+	// slowBytes counts the bytes of the slow writes.
 	slowBytes float64
 	// processorWait is the finder's reading at the first of the numSlow writes, which has ended at firstEnded.
 	processorWait time.Duration
 	firstEnded    time.Time
 }
 
-// A reading is what the disk has done during a queue. It is zero until the queue has lasted long enough.
+// A reading holds the rates of the writes during a queue. It is zero until the queue has lasted long enough.
 type reading struct {
 	rate   work
 	isFull bool
