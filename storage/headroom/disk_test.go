@@ -332,17 +332,22 @@ func TestSlowDiskWithoutLoadHasNoLimit(t *testing.T) {
 	})
 }
 
+// newManualDisk returns a Disk without limits, its clock, and a function that reports one sync of the given duration.
+func newManualDisk() (*Disk, *clock.Manual, func(bytes int, took time.Duration)) {
+	clk := clock.NewManual(time.Unix(1000, 0))
+	d := New(Config{Clock: clk, Logger: slog.New(slog.DiscardHandler), ProcessorWait: noWait})
+	return d, clk, func(bytes int, took time.Duration) {
+		began := clk.Now()
+		d.BeginSync(bytes, began)
+		clk.Advance(took)
+		d.EndSync(bytes, began, clk.Now())
+	}
+}
+
 // Writers that pause look like a throttled disk. Only they know better.
 func TestRateOfPausingWritersIsNoLimit(t *testing.T) {
 	for _, isNoted := range []bool{false, true} {
-		clk := clock.NewManual(time.Unix(1000, 0))
-		d := New(Config{Clock: clk, Logger: slog.New(slog.DiscardHandler), ProcessorWait: noWait})
-		write := func(bytes int, took time.Duration) {
-			began := clk.Now()
-			d.BeginSync(bytes, began)
-			clk.Advance(took)
-			d.EndSync(bytes, began, clk.Now())
-		}
+		d, clk, write := newManualDisk()
 		hasFound := false
 		for range 10 {
 			write(500, time.Millisecond)
@@ -362,14 +367,7 @@ func TestRateOfHeldWritersIsNoLimit(t *testing.T) {
 	const bytes = 100_000 - PageBytes
 	// limitsAfter fills a disk of 4 MB/s. It returns the limits that are taken while the writes then come at 2.5 MB/s.
 	limitsAfter := func(isNeeded bool, calm, took, pause time.Duration) (limits []float64) {
-		clk := clock.NewManual(time.Unix(1000, 0))
-		d := New(Config{Clock: clk, Logger: slog.New(slog.DiscardHandler), ProcessorWait: noWait})
-		write := func(bytes int, took time.Duration) {
-			began := clk.Now()
-			d.BeginSync(bytes, began)
-			clk.Advance(took)
-			d.EndSync(bytes, began, clk.Now())
-		}
+		d, clk, write := newManualDisk()
 		write(500, time.Millisecond)
 		for range 37 {
 			write(bytes, 25*time.Millisecond)
